@@ -22,13 +22,12 @@ each of these cases:
 
 A slow transfer does not count as silence, as long as it advances.
 
-PINGs must not be too frequent: a server counts the PINGs that come too early, and ends the connection at the third
-(gRFC A8). The server resets that count whenever it sends data. So the time before a PING depends on what has arrived
-since the previous PING:
+PINGs must not be too frequent. A server has a minimum time between PINGs, and ends the connection at the third PING
+that comes too early (gRFC A8). That minimum applies only while the server sends no data. So there are two cases:
 
-- If the server has sent data, a PING cannot be too early. It is sent after the interval.
-- If the server has sent no data, the PING could be too early. Each kind of server has a default minimum time between
-  PINGs (:class:`PeerKind`). The PING is sent after 1.5 times that minimum, or after the interval if that is longer.
+- If the server has sent data since the last PING, the next PING cannot be too early. It is sent after the interval.
+- Otherwise the next PING is delayed to 1.5 times the server's minimum, if that is longer than the interval. The minimum
+  is assumed to be the default of that kind of server (:class:`PeerKind`).
 
 An example
 ----------

@@ -31,8 +31,9 @@ When ``outer`` is cancelled, the handler gets a CancelledError at the first awai
 soon as that exception is scheduled, ``inner`` becomes a shield, so later awaits are not cancelled. If the cleanup takes
 too long, ``inner`` is cancelled too, and then every await fails.
 
-``inner`` must become a shield before the handler's cleanup awaits. So :class:`Cancellation` wraps the handler's
-coroutine, and runs before and after each *step*, which is the handler's code from one await to the next.
+The shield has to go up at the right moment: after the CancelledError is on its way, and before the cleanup awaits. To
+catch that moment, :class:`Cancellation` wraps the handler's coroutine, and checks the scopes each time the handler
+resumes or suspends.
 
 States
 ------
@@ -48,20 +49,8 @@ delivered the handler has its exception; cleanup runs true           false      
 expired   the cleanup has taken too long              true           false                 irrelevant
 ========= =========================================== ============== ===================== ================
 
-In the state *requested*, the flag ``_delivered`` is already true, although the handler has not got its CancelledError
-yet. The flag means only that :class:`Cancellation` need do nothing more to raise that exception. asyncio raises it when
-the task next runs.
-
-Of the two cancel scopes around the handler, ``outer`` is cancelled with the call, and ``inner`` can shield the handler
-from ``outer``. In the state *pending*, that shield is off, with one exception.
-
-Suppose that the handler awaits inside ``anyio.move_on_after(1)``. That timeout expires, and the call is cancelled just
-afterwards, before the handler has woken up. The timeout's scope should still catch its own CancelledError. But an anyio
-scope does not catch that exception if an enclosing scope, here ``outer``, is cancelled too.
-
-So if the call is cancelled just after one of the handler's own scopes, ``inner`` briefly shields that scope from
-``outer``. The scope then still catches its own CancelledError. The shield is on from the moment the handler wakes up
-until the handler's next await.
+``_delivered`` is true as soon as the CancelledError is certain to be raised. That is why it is already true in the
+state *requested*, where asyncio will raise the exception when the task next runs.
 
 The transitions between the states are:
 
@@ -91,11 +80,20 @@ The client cancels while this handler waits for ``commit``::
 
 1. The handler's own shield keeps ``outer.cancel()`` from having any effect. The state is *pending*, and the commit
    finishes.
-2. The handler has now left its shield, and none of its own scopes is cancelled. Nothing holds the cancellation back any
-   more, so :class:`Cancellation` calls ``Task.cancel()``, and ``await notify()`` raises CancelledError. To protect the
-   cleanup, :class:`Cancellation` also makes a shield of ``inner``, one of the two scopes that it has put around the
-   handler. The state is *delivered*.
+2. The handler has left its own shield, so :class:`Cancellation` calls ``Task.cancel()``, and ``await notify()`` raises
+   CancelledError. At the same time, ``inner`` becomes a shield. The state is *delivered*.
 3. ``await release()`` runs to its end, because ``inner`` shields it from ``outer``.
+
+A timeout just before the cancellation
+--------------------------------------
+
+Suppose that the handler awaits inside ``anyio.move_on_after(1)``. That timeout expires, and the call is cancelled
+before the handler has woken up. The handler should still continue after the ``move_on_after`` block. But an anyio scope
+does not catch its CancelledError while an enclosing scope is cancelled too.
+
+So :class:`Cancellation` hides the call's cancellation for a moment: ``inner`` is a shield from the handler's wake-up
+until its next await. The timeout's scope then catches its exception as usual. This is the only time that ``inner`` is a
+shield in the state *pending*.
 
 One dependence on anyio's internals
 -----------------------------------

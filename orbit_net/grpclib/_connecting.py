@@ -13,19 +13,17 @@ native channel uses, including one for a retry.
 The idea
 --------
 
-If the program overrides nothing, the native (orbit_net) channel opens the connections itself. Otherwise the program's
-``__connect__`` runs in two places, so that requests use only connections that it has accepted:
+If the program overrides none of these methods, the native channel opens its connections itself. Otherwise the adapter
+runs the program's ``__connect__`` in two places:
 
-- An interceptor runs ``__connect__`` before each call. As in grpclib, ``__connect__`` runs in the caller's context, and
-  any exception goes to the caller. If ``__connect__`` opens a new connection, the adapter holds that connection in
-  reserve. The native channel takes the reserved connection when it next needs one.
-- The native channel gets all its connections from a *connector*, which is the second place where ``__connect__`` runs.
-  Normally the connector just takes the reserved connection. It runs ``__connect__`` itself in two cases:
+- **Before each call**, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any
+  exception goes to the caller. If it opens a new connection, the adapter holds that connection in reserve.
+- **When the native channel needs a connection.** The channel gets it from a callback of the adapter, the *connector*.
+  The connector returns the reserved connection, or runs ``__connect__`` if there is none.
 
-  - No connection is in reserve.
-  - A connection is in reserve, but ``__connect__`` has not accepted it for every call that is being opened. For
-    example, a call's own run of ``__connect__`` has returned an earlier connection, or has failed to connect. That call
-    would otherwise be sent on a connection that was never checked for it.
+The connector also runs ``__connect__`` again if a waiting call has not approved the reserved connection. That happens
+if the call's own ``__connect__`` has failed to connect, or has returned an earlier connection. The call must not be
+sent on a connection that was never checked for it.
 
 An example
 ----------

@@ -6,17 +6,15 @@ for the close. To avoid this deadlock, the close runs in a task of its own, and 
 not wait for the close to finish.
 
 A harder case is a handler that starts another task, a *descendant*, which then calls close. If the handler awaits the
-descendant, as with ``asyncio.gather``, the deadlock is back. If the handler does not, as with a forgotten
-``asyncio.create_task``, the descendant can safely wait for the close. The library cannot distinguish these two cases,
-because context variables show only which work a task descends from.
+descendant, as with ``asyncio.gather``, the deadlock is back. If it does not, the descendant can safely wait for the
+close. The library can see which handler has started a task, but not whether the handler awaits it.
 
 So a descendant waits for the close, as an unrelated task would. If that causes a deadlock, a time limit ends it:
 
-- Some operations have a timeout of their own, after which they stop waiting for the work. That is true of draining a
-  server or an ``OrbitNode``, and of any close that has a grace period.
-- ``ActorServer`` and ``ActorNode`` have no timeout for closing or draining, so the descendant limits its own wait.
-  Suppose that an actor starts a task that closes the node, and then awaits that task. The task stops waiting for the
-  close after 30 s, and logs a warning.
+- Draining a server or an ``OrbitNode`` has its own timeout, and so does any close with a grace period. The deadlock
+  ends at that timeout.
+- When it closes or drains an ``ActorServer`` or an ``ActorNode``, the descendant stops waiting after 30 s, and logs a
+  warning.
 - In all other cases, the descendant stops waiting after 10 s (``Caller.grace``), and logs the same warning.
 """
 

@@ -10,9 +10,8 @@ The *home* of a shard is a pair: the node that stores the shard, and the ID of t
 the homes of all shards and exchanges them with the other nodes, so tracking the homes needs neither Raft nor etcd.
 
 The log ID protects against a lost disk. A node that has lost its disk starts with an empty vote log, and must not
-mistake that log for the real state. So before a node votes on an actor's behalf, it looks up the home of the actor's
-shard. It votes only if the log ID in that home matches the ID of the node's current vote log. The empty log has a new
-ID, and fails this check.
+mistake that log for the real state. The empty log has a new ID, which differs from the ID in the shard's home. A node
+votes for an actor only if those two IDs match.
 
 A cluster has no shards until a program first registers a transaction participant on one of its nodes. The nodes then
 agree on the list of shards, and store it. This step is called *founding*.

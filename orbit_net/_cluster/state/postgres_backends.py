@@ -4,13 +4,13 @@ PostgreSQL has one server process, a *backend*, for each connection. A backend c
 The network may drop the packets that close the connection. Or the backend may be waiting for a synchronous standby: no
 timeout ends that wait, and the backend does not watch its socket meanwhile.
 
-To terminate a backend, the client must find it, but behind a connection pooler it does not know the backend's process
-ID. So the client marks its backends: each transaction holds a shared advisory lock whose key identifies the client's
-connection. The client can then find a backend by looking up that key in ``pg_locks``.
+Behind a connection pooler, the client does not know its backend's process ID. So it marks the backend with a shared
+advisory lock, whose key identifies the client's connection. After closing a connection, the client looks up that key in
+``pg_locks``, and terminates any backend that still holds the lock.
 
-After closing a connection, the client looks for the backend that still holds that connection's lock. Behind a pooler,
-this search finds only a backend that is inside a transaction. Without a pooler, the connection has its own backend,
-which holds the lock for its whole session. So an idle backend is then found too.
+Without a pooler, a backend holds the lock for its whole session, so even an idle backend is found. Behind a pooler, a
+backend serves many clients in turn. It then holds the lock only during a transaction, and is found only if it is stuck
+in one.
 """
 
 from __future__ import annotations

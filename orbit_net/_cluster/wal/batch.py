@@ -12,12 +12,11 @@ since a file's new size can reach the disk before its content. Any other damage 
 Records can contain long runs of zeros too, which must not be mistaken for an unwritten sector. So each byte of the
 content is XORed with a one-byte *mask*, which turns only the bytes equal to the mask into zeros.
 
-The mask must keep each stored run of zeros shorter than half a 512-byte sector. So the writer picks the lowest value
-that never occurs 255 times in a row in the content. For example, if the only long run is 600 zeros, the mask is 1, and
-that run is stored as 600 ones.
+The writer picks as the mask the lowest byte value that never occurs 255 times in a row in the content. For example, if
+the only long run is 600 zeros, the mask is 1, and that run is stored as 600 ones.
 
-The masked content thus has at most 254 zeros in a row. Two such runs and one byte between them cannot fill a 512-byte
-sector, so each sector has at least two non-zero bytes. One flipped bit therefore cannot make a sector look unwritten.
+The stored content thus has at most 254 zeros in a row, so each 512-byte sector has at least two non-zero bytes. A
+single flipped bit can clear only one of them, and so cannot make a sector look unwritten.
 
 There is one exception. Crafted content can have a long run of each of the 256 byte values, and is then stored unmasked.
 Such a batch is still read correctly. But if it is the last one in its file and is later corrupted, the damage may be

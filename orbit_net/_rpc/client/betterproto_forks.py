@@ -8,10 +8,10 @@ The stub's class is not patched, since a fork may have changed it. Instead, when
 starts, this module looks for a sending task that has neither started nor been cancelled. If it finds one, the call
 fails with :class:`ConfigurationError`.
 
-An unstarted task that this search finds always belongs to the current call, so no other call is failed by mistake:
+The search cannot find the task of another call by mistake:
 
-- The stub does not yield between creating the task and starting to iterate, so no other call can run in between.
-- An earlier call leaves no such task behind, because the stub cancels its task when the iteration fails.
+- A concurrent call has no such task, because the stub does not yield between creating its task and starting to iterate.
+- An earlier call has left no such task behind, because the stub cancels its task when the iteration fails.
 
 The task is recognised by the name ``_send_messages``. If a fork has renamed that method, this module cannot detect the
 fork's bidirectional calls. The program is still warned: opening a channel on trio logs a warning for each imported

@@ -29,8 +29,8 @@ may never end.
 
 :meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting.
 
-The first matching row of the table below applies. The first six rows are for a program that has finished sending, for
-example with ``end=True``. In those rows, a reply counts as read only if the program read it after it finished sending.
+The first matching row of the table applies. The first six rows apply only if the program has finished sending, for
+example with ``end=True``. There, "read" means that the program has read a reply since then.
 
 ======================================== ================== ======================================================
 When the block is left                   Rule               The exit

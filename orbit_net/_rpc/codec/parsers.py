@@ -2,14 +2,11 @@
 
 Other libraries' parsers do not count their work, so this module reports on their behalf:
 
-- For the pure-Python parser of a known protobuf library, this module estimates the work from the message's size. If the
-  estimate is high, the meter may have the parser run in another thread.
-- Any other parser must stay in the event loop's thread. It may run the program's own code, as with a betterproto class
-  that overrides ``parse`` or ``__post_init__``. Or it may be written in C and hold the GIL, so that another thread
-  would not help.
-
-  In both cases, this module reports that the program's own code is about to run, because the meter keeps such code in
-  the loop's thread.
+- For the pure-Python parser of a known protobuf library, this module reports an estimate from the message's size. If
+  the estimate is high, the parser may be run in another thread.
+- For any other parser, this module reports that the parser must stay in the event loop's thread. Such a parser may run
+  the program's own code, such as a ``__post_init__``. Or it may be written in C and hold the GIL, so that another
+  thread would not help.
 
 Nothing is reported for orbit_net's own parser, which counts its work itself.
 """

@@ -20,45 +20,45 @@ These PINGs do not violate a server's limit on how often a client may ping (gRFC
 come too early, but resets that count whenever it sends DATA. After each acknowledgement we wait for more DATA before we
 send the next PING, so the count never builds up.
 
-The estimated BDP is divided among the streams that have received data during a probe. The estimate then controls the
-peer's credit in three ways:
+The estimated BDP is divided among the streams that have received data during a probe. It then controls the peer's
+credit in three ways:
 
-- A stream's window grows if its reader runs out of data (``_on_starved``). Suppose that a stream has the default
-  window, and that at least 64 KiB have arrived on it during the current probe. If the reader has consumed that data and
-  is waiting for more, then the window is what slows the stream down. A slow reader still has unread data, so its window
-  does not grow in this way.
-- When a reader waits for a large message, the peer gets the flow-control credit for that message in parts (``_pace``).
-  With all the credit, the peer would send the message in one burst. That burst would queue up at the slowest hop of the
-  network, and delay other calls.
-- After a transfer, a SETTINGS frame raises the initial window of all streams, which saves the next transfer a round
-  trip (``end_transfer``).
+- **A window grows if it is what slows its stream down** (``_on_starved``). The sign is a reader that has consumed much
+  data, and is waiting for more. With the default window, that takes at least 64 KiB within one probe. A slow reader
+  always has unread data, so its window does not grow.
+- **A large message gets its credit in parts** (``_pace``). With all the credit at once, the peer would send the message
+  in one burst. That burst would queue up at the slowest hop of the network, and delay other calls.
+- **New streams start with a larger window** after a bulk transfer (``end_transfer``). A SETTINGS frame raises the
+  initial window, which saves the next transfer a round trip.
 
 The last two apply only to a link whose round trip is at least 5 ms.
 
-Here is an example of a window that grows. A client reads a stream of small messages over a fast link with a long round
-trip. The stream's window starts at the default of 256 KiB.
+A stream that has the link to itself gets twice the estimate (``ample``), since its excess data can delay no other call.
+Streams that share the link together get just enough to fill it (``tight``).
 
-Once 32 KiB have arrived, the data counts as bulk data, and the client sends a PING. The client estimates the link's BDP
-from the bytes that arrive between the PING and its acknowledgement. The reader consumes all 256 KiB of its window and
-waits for more, so the window grows towards that estimated BDP.
+An example
+----------
 
-Suppose that the reader of a second stream has stopped reading. That reader never waits for data, so its window stays at
-256 KiB.
+A client reads a stream of small messages over a fast link with a long round trip. The stream's window starts at the
+default of 256 KiB.
+
+1. Once 32 KiB have arrived, the data counts as bulk data, and the client sends a PING.
+2. The client estimates the BDP from the bytes that arrive before the PING's acknowledgement.
+3. The reader consumes all 256 KiB and waits for more, so the window grows towards the estimate.
+
+The reader of a second stream has stopped reading. It never waits for data, so its window stays at 256 KiB.
+
+Limits on memory
+----------------
 
 A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
 each connection has two limits:
 
-- Together, the streams' windows may grow by at most 64 MiB beyond the initial window (``_MAX_GRANTS``). One stream may
-  take at most a quarter of what the other streams have left of those 64 MiB. If they have taken 24 MiB, then 40 MiB are
-  left, and the stream may take 10 MiB.
-- This module may raise the initial window, and lowers it again if too much data stays unread. Suppose that the program
-  has configured 256 KiB, and this module has raised the initial window to 1 MiB. A stream whose reader stops can now
-  hold 768 KiB more than the program configured; that excess is the stream's *surplus*. When the total surplus of all
-  streams exceeds 8 MiB (``_MAX_SURPLUS``), the initial window returns to 256 KiB.
-
-:mod:`.bdp` provides its estimate in two sizes. The size ``tight`` is just enough to fill the link, and is used when
-several streams share the link. The size ``ample`` is twice as large. It is used for a stream that is alone, since that
-stream's excess data can delay no other call.
+- The windows of all streams together may grow by at most 64 MiB (``_MAX_GRANTS``). One stream may take a quarter of
+  what the others have left. If they have taken 24 MiB, then 40 MiB are left, and the stream may take 10 MiB.
+- A raised initial window is lowered again if too much data stays unread. Suppose that it was raised from 256 KiB to
+  1 MiB. Each stopped reader can now hold an extra 768 KiB, its *surplus*. Once the surplus of all streams exceeds 8 MiB
+  (``_MAX_SURPLUS``), the initial window returns to 256 KiB.
 """
 
 from __future__ import annotations

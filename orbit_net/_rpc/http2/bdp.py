@@ -6,10 +6,10 @@ shows that too much is in flight.
 
 For example, suppose that the estimate is 600 kB, and the shortest round trip so far is 100 ms.
 
-1. A PING takes 100 ms, and 600 kB arrive meanwhile. There was no queue, so the link might have spare capacity. To test
-   for that capacity, the estimate becomes a little over twice the amount that arrived: 1.3 MB. The estimate doubles
-   again after each PING that meets no queue, if data arrived over 10% faster than during any earlier PING.
-2. A later PING takes 200 ms, and 2.5 MB arrive meanwhile: 12.5 MB/s. The extra 100 ms were spent in a queue, so the
+1. A PING takes 100 ms, and 600 kB arrive meanwhile. There was no queue, so the link might have spare capacity. To find
+   out, the estimate is roughly doubled, to 1.3 MB.
+2. The estimate keeps doubling as long as PINGs meet no queue, and each shows a rate over 10% above the best so far.
+3. A later PING takes 200 ms, and 2.5 MB arrive meanwhile: 12.5 MB/s. The extra 100 ms were spent in a queue, so the
    link is full at that rate. The estimate becomes the rate times the shortest round trip, plus a little slack: 1.4 MB.
 """
 

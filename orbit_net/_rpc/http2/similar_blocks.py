@@ -5,13 +5,14 @@ Requests of one method mostly differ in a few values, such as a request ID or th
     ┌ pseudo-headers ┬ grpc-timeout: 9873m ┬ te, content-type, metadata ┬ x-request-id: … ┐
     └ the same bytes ┴─────── read ────────┴────── the same bytes ──────┴───── read ──────┘
 
-To find the next field that differs, the decoder does a binary search. The search starts at the current field, and finds
-how many consecutive fields have the same bytes in both blocks. The decoder copies those fields from the earlier block's
-decoded result.
+The decoder uses a binary search to find how many fields in a row have the same bytes in both blocks. It copies those
+fields from the earlier block's decoded result, and reads only the field that differs. It then repeats the search from
+the following field.
 
-That is safe because each comparison starts at the beginning of a field: from there, equal bytes mean equal fields, as
-long as the dynamic table is unchanged. The next block usually differs in the same fields, so their positions are kept
-and tried first.
+Copying is safe because equal bytes mean equal fields, as long as the dynamic table is unchanged and the comparison
+starts at the beginning of a field.
+
+The next block usually differs in the same fields, so the decoder remembers their positions and tries those first.
 """
 
 from __future__ import annotations

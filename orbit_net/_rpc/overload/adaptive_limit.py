@@ -10,9 +10,9 @@ sees the same thing in both cases: a handler that awaits for a long time.
 The idea
 --------
 
-Infer the queue from latency, and then test the inference. The steps below ignore any call that is far faster than the
-mean, such as a cache hit, because it has bypassed the queue. The *baseline* is the lowest latency among the calls that
-are not ignored. Any latency above the baseline counts as time in the queue.
+Infer the queue from latency, and then test the inference. The lowest latency seen is the *baseline*, and anything above
+it counts as time in the queue. Calls that are far faster than the mean, such as cache hits, have bypassed the queue and
+are ignored.
 
 1. **Infer.** A growing queue slows all calls down, and does so before any of them misses its deadline. The server
    starts to limit concurrency only when it sees all four of these signs of a growing queue:
@@ -23,9 +23,9 @@ are not ignored. Any latency above the baseline counts as time in the queue.
    - Concurrency has grown meanwhile.
 
    An outage, a long poll or a long tail of latencies does not show all four signs.
-2. **Rule out a jump in the backend's own latency.** If the backend has a queue, latency grows in proportion to the
-   number of running calls. So if a call's latency has grown much faster than the number of running calls, the backend
-   itself has suddenly slowed. That call's latency becomes the new baseline, and no limit starts.
+2. **Rule out a slower backend.** Behind a queue, latency grows in proportion to the number of running calls. If latency
+   has grown much faster than that, the backend itself has slowed down. The new latency becomes the baseline, and no
+   limit starts.
 3. **Limit.** The first limit aims to halve the latency. The server looks up the last time that calls took about half as
    long as now, and uses the concurrency of that time as the limit. From there the limit is adjusted like any
    :class:`RunningLimit`.
@@ -36,16 +36,12 @@ are not ignored. Any latency above the baseline counts as time in the queue.
    A backlog may still be draining, so the check requires only that latency has halved, here to 0.4 s. If latency is
    still higher than that, the backend itself has become slow. The limit then ends, and the current latency is the new
    baseline.
-5. **Try again.** Calls may keep timing out after step 4 has ended the limit. If that lasts for four times their timeout
-   (4 s for a timeout of 1 s), the server tries a limit again. The server does so only for a method that a limit has
-   helped before.
+5. **Try again.** If a limit has helped a method before, the server does not give up after one failed check. When calls
+   have kept timing out for four times their timeout, it tries a limit again.
 
-Trying again (step 5) lets the server recover after the backend has hung. Suppose that calls have a timeout of 1 s, and
-the backend hangs for a minute. A limit does not help during the hang, so the server ends the limit (step 4), and a long
-queue builds up at the backend. After the hang, that queue keeps making calls time out, until a new limit lets it drain.
-
-The server normally starts a limit only when it sees latency rise (step 1). But here calls time out after 1 s both
-during the hang and after it, so there is no rise to see. Without step 5, no new limit would ever start.
+Trying again is needed after the backend has hung. No limit helps during the hang, so the limit ends, and a long queue
+builds up at the backend. After the hang, that queue keeps all calls timing out. Their latency is high but no longer
+rising, so step 1 would never start a new limit.
 
 An example
 ----------

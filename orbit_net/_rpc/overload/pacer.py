@@ -15,9 +15,9 @@ The callback stops running when three conditions all hold:
 
 So the pacer keeps no task, timer or callback on an idle loop.
 
-The callback also stops if all waiting calls are held back by :mod:`.spacing`, which lets them start only at a later
-time. A task then sleeps until the first of those calls may start, and restarts the callback. The task sleeps for at
-most 10 ms, because a running call that ends can let the waiting calls start earlier.
+The callback also stops if :mod:`.spacing` holds back every waiting call. A task then sleeps until the first of those
+calls may start, and restarts the callback. It sleeps for at most 10 ms at a time, in case a running call ends and so
+lets the next one start earlier.
 
 The pacer uses two clocks. Every point in time comes from the loop's clock, as deadlines do. A separate *stopwatch*
 times each pass, and each *step*: the code of a task between two awaits. The loop's clock could not do that, because

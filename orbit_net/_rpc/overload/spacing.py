@@ -47,12 +47,12 @@ If the prediction is wrong, five safeguards limit the harm:
 - The prediction ignores the single most expensive recent call, so one unusually slow call does not make the others
   wait.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
-- Spacing soon stops delaying a method whose calls stay in an await instead of computing. Examples are long polls, and
-  calls to a backend that has stopped responding.
+- Spacing stops if the started calls do not compute after all, for example because their backend has hung. All waiting
+  calls then start, after at most 0.25 s.
 
-  For that purpose, spacing has an end time, at which all waiting calls may start. The end time is initially 0.25 s
-  ahead, and is never further ahead than that. When a call resumes and computes, the end time is postponed by twice the
-  computation's duration. So spacing continues only while the method's calls keep the loop at least about half busy.
+The last safeguard works like a countdown, which starts at 0.25 s. Each computation adds twice its duration to the
+countdown, up to the initial 0.25 s. So the countdown runs out unless the method's calls keep the loop at least about
+half busy.
 """
 
 from __future__ import annotations

@@ -17,9 +17,9 @@ some of the allowance, and each pass of the loop adds to it. A call that finds t
 Only passes renew the allowance, never a timer. An idle loop runs its passes quickly, so a call does not wait for the
 allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
 
-The allowance covers only the time up to a call's first await. So for a method that computes after an await,
-:mod:`.spacing` inserts a pause between the starts of its calls. During that pause the method counts as *booked*: the
-queue starts none of its waiting calls.
+The allowance covers only the time up to a call's first await. If a method computes after an await, :mod:`.spacing` also
+starts its calls at intervals. Between two such starts, the queue skips that method's waiting calls, and lists the
+method as *booked*.
 
 An example
 ----------
@@ -43,9 +43,8 @@ time for queued work:
 - Queued work gets two thirds of the loop's time when other tasks are busy too.
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
-Each of the two rules leaves the oldest work two thirds of the time, and so makes it take 1.5 times as long. With both
-rules, queued work takes at most about 1.5 * 1.5 = 2.25 times as long as without this queue.
-``docs/internals/overload.md`` has the reason for each number.
+Work that gets two thirds of the time takes 1.5 times as long. The two shares multiply, so queued work takes at most
+about 2.25 times as long as without this queue. ``docs/internals/overload.md`` has the reason for each number.
 """
 
 from __future__ import annotations

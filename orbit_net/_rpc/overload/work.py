@@ -16,9 +16,11 @@ The idea
   of loop time for the first steps of all calls.
 - A later step counts as *computing* if it runs for more than 0.5 ms. The duration of the call's first computing step is
   reported to :mod:`.spacing`, which uses it as a sample of the method's cost.
-- The call's ``lag`` is the total time that its computing steps have waited for the busy loop. If lag makes calls miss
-  their deadlines, the server starts to limit how many calls run concurrently (:class:`RunningLimit`). Waits before
-  shorter steps, such as polls, are left out. Such steps barely load the loop, so running fewer of them would not help.
+- The time that the computing steps spend waiting for the busy loop adds up to the call's ``lag``. If lag makes calls
+  miss their deadlines, the server limits how many calls run concurrently (:class:`RunningLimit`).
+
+Waits before shorter steps are not counted as lag. A handler that only polls has such steps, and it barely loads the
+loop, so limiting it would not help.
 
 The start queue normally delays only the first step (``docs/internals/overload.md`` lists the exceptions). Later steps
 run when the event loop schedules them. Delaying later steps would change which of a handler's own timeouts fire, and
@@ -32,9 +34,9 @@ A handler parses its request for 1 ms, awaits a database, and then builds a repo
 1. The first step takes 1 ms from the allowance.
 2. The second step takes nothing from the allowance. It is longer than 0.5 ms, so it counts as computing, and its 20 ms
    become a sample of the method's cost.
-3. After the database's response arrived, the second step may have had to wait for the loop. The loop does not report
-   how long that wait was, so :class:`Work` uses an upper bound. Suppose that the loop was busy for 60 ms before the
-   second step. All 60 ms then count as the call's ``lag``, which :meth:`Work.finish` reports as time in a queue.
+3. The loop was busy with other tasks for 60 ms before the second step. :class:`Work` cannot know at which point in that
+   time the database responded, so it assumes the worst. All 60 ms count as the call's ``lag``, which
+   :meth:`Work.finish` reports as time in a queue.
 """
 
 from __future__ import annotations

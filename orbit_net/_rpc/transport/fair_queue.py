@@ -16,38 +16,41 @@ The code that processes a piece checks with the queue first::
         await queue.wait(connection, size)
     process(piece)
 
-When a piece arrives at an idle queue, the queue opens a *window*: 10 ms of time in which input may run. A pass can end
-before or after the window does, so the queue also schedules a callback to detect the end of the pass. What happens to a
-later piece depends on when it comes:
+Input gets 10 ms in each pass. This span of time is called a *window*, and is unrelated to HTTP/2's flow-control
+windows. The first piece opens a window, and what happens to a later piece depends on when it comes:
 
-- Within the window, it runs. Its only cost is reading the stopwatch.
-- After the window and in a later pass, it opens a new window and runs.
-- After the window but still in the same pass, it waits.
+- Within the 10 ms, the piece runs. Its only cost is reading a clock.
+- After the 10 ms but in a later pass, it opens a new window and runs.
+- After the 10 ms and still in the same pass, it waits.
 
-Two exceptions keep light input from waiting, even after the window:
+Other tasks may use up a window, and light input should not wait because of them. So there are two exceptions:
 
 - Pieces of up to 512 bytes still run during the next 40 ms (``_GRACE``).
 - Any other piece may also run, however late it comes, up to a total of about 4 KiB per window (``_SPARE``).
 
-The queue itself costs little. While the event loop's passes are short, the queue adds only the one callback that it
-schedules for each window. An idle event loop does no extra work. No piece waits for a timer, so input is processed even
-if a test has frozen the clock.
+While passes are short, the queue costs one callback per window, which detects the end of the pass. An idle loop does no
+extra work. No piece waits for a timer, so input is processed even if a test has frozen the clock.
 
-Waiting pieces run in batches, called *rounds*. A pass of the event loop has at most one round, and each round opens a
-window of its own, normally 10 ms. An RPC needs several passes to finish, and would be slow if each of them spent a
-whole window on input. So after a round that uses up its window, the next few passes normally have no round.
+Waiting pieces run in later passes, one batch per pass. Such a batch is a *round*, and gets a window of its own.
 
-Rounds take the pieces in the order of weighted fair queueing. Each piece gets a number, its *tag*, and the lowest tag
-goes first. If a connection already has pieces waiting, a new piece's tag is normally the tag of the last of them plus
-the new piece's size in bytes. So a connection's backlog delays mostly that connection.
+If every pass spent a full window on input, small calls would be slow, because each needs several passes. So after a
+round that fills its window, the queue normally lets three passes go by without a round. This pause is a *rest*. Newly
+arrived input still runs during a rest.
 
-The queue also keeps a *virtual time*: a count of bytes that advances as pieces run. If a connection has no pieces
-waiting, its new piece's tag is the virtual time plus the piece's size. So a small piece gets a lower tag than a large
-one that arrives at the same time, and runs first. But new pieces cannot overtake an old one for ever, because their
-tags rise with the virtual time.
+The order of pieces
+-------------------
 
-Tags count bytes and not seconds, because the duration of a piece is not known before it has run, and the queue does not
-see when the piece ends.
+Pieces are ordered by weighted fair queueing. Each piece gets a *finish tag*, a number of bytes, and the lowest tag goes
+first. The tag is the piece's size plus a starting value:
+
+- If the connection already has pieces waiting, the starting value is normally the tag of the last one. So a
+  connection's backlog delays mostly that connection.
+- Otherwise the starting value is the queue's *virtual time*, a counter that rises as pieces run. So a small piece goes
+  before a large one that arrives with it. But later pieces start from ever higher values, and cannot overtake the large
+  one for ever.
+
+The cost of a piece is measured in bytes, because its duration is not known before it has run. A compressed message
+counts as 32 KiB, the largest size of a piece.
 
 An example
 ----------
@@ -66,14 +69,13 @@ message is one piece, and counts as its size plus 128 bytes of fixed cost.
 The length of a round
 ---------------------
 
-A round (one batch of waiting pieces) is normally limited to 10 ms. On a busy loop, the limit grows in proportion to the
-time that other tasks take per pass, up to 60 ms. That lets input keep its share of the loop.
+Suppose that the application computes for 50 ms in every pass. Rounds of 10 ms would then give input too little of the
+loop. So during each rest, the queue measures how long other tasks take per pass. If they take long, it lengthens its
+rounds, up to 60 ms, and rests only after every eighth round.
 
-Under overload, most of the other tasks are handlers of requests that earlier rounds have read. If rounds grew
-unchecked, each longer round would start more handlers. Those would take more of the loop's time, so the next round
-would be longer still. In the end, heartbeats would come too late.
-
-So, as an exception, rounds keep their basic length when both of these signs of overload are present:
+Longer rounds do harm if the other tasks are the server's own handlers. Reading more requests would start more handlers,
+which would make the rounds longer still, until heartbeats come too late. So rounds stay at 10 ms when both of these
+signs of overload are present:
 
 - Many connections have pieces waiting in this queue.
 - Calls that were already read are waiting to start.

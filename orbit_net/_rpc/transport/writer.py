@@ -6,13 +6,11 @@ the writer task sends the rest.
 
 Frames are written inline in two cases:
 
-- The connection has at most two open streams, and has read something since its last write. With so few streams there is
-  little to batch, and writing inline saves waking the writer task. Suppose that a handler reads one request, and then
-  sends a burst of 10 messages. Only the first write follows a read and is inline, so the writer task still batches the
-  rest of the burst.
-- The writer task has been woken but has not run yet, and half of the open streams already have frames queued. That
-  threshold is never less than 2 streams or more than 32. With 20 open streams, the peer can thus start on the frames of
-  10 streams before the rest of the batch is ready.
+- The connection has at most two open streams, so there is little to batch, and writing inline saves waking the writer
+  task. Only the first write after each read is inline. So if a handler answers one request with 10 messages, the writer
+  task still batches the last nine.
+- Half of the open streams have frames queued, and the writer task has not run yet. With 20 open streams, the peer can
+  thus start on the first 10 while the rest are prepared. This threshold is always between 2 and 32 streams.
 """
 
 from __future__ import annotations

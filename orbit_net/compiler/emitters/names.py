@@ -4,13 +4,13 @@ A ``.proto`` file may name a message ``Status`` or an RPC ``float``, although th
 When two things need the same name, the one that is higher in the following list keeps it, and the other is imported
 under an alias:
 
-1. The classes and methods that the module itself defines. Method names are included because they shadow other names
-   within their class. For example, a method named ``float`` would hide the type ``float`` in that class's annotations.
-   So the module imports that type as ``_float``.
+1. The classes and methods that the module itself defines.
 2. The message classes, which the module imports.
 3. The imports and builtins that the generated code itself needs.
 
-So stubs and messages keep the names that their users expect.
+So stubs and messages keep the names that their users expect. For example, an RPC named ``float`` becomes a method
+``float``, which would hide the built-in type in its class's annotations. The module therefore imports that type as
+``_float``.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ Every turn, ordinary or re-entrant, must pass these three checks:
 Ordinary and re-entrant turns differ only in where they wait. An ordinary turn stays at the head of the mailbox, and a
 re-entrant one waits in its own task.
 
-Checks 1 and 2 matter only if the quarantine has entries or the loop is busy. So the code that starts a turn first tests
-``quarantine.entries`` and ``pacer.is_open()``, and usually skips both method calls.
+Usually no method is in quarantine and the loop is not busy, so checks 1 and 2 have nothing to do. To save two method
+calls, the code that starts a turn tests for that case itself (``quarantine.entries`` and ``pacer.is_open()``).
 """
 
 from __future__ import annotations

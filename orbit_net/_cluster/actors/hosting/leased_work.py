@@ -10,9 +10,10 @@ the node's lease.
 So the pacer can also delay a method after an await. Once user code has run for 0.25 s in one iteration, each further
 method must wait for the pacer before it resumes.
 
-This extra wait does not trigger the method's own timeouts. Suppose that an awaited operation finishes in time, but the
-pacer then keeps the method from resuming until after the deadline. The timeout around that operation does not fire. The
-exception is a timeout around a sleep on trio, which can still fire, because trio implements the end of a sleep as a
+This extra wait does not make the method's own timeouts fire. Suppose that a query has a timeout of 1 s and finishes
+after 0.9 s, but the pacer resumes the method only at 1.2 s. The method still gets the query's result.
+
+There is one exception: on trio, a timeout around a sleep can fire, because trio implements the end of a sleep as a
 cancellation.
 """
 

@@ -38,54 +38,27 @@ that actor, in order. Each invocation has a :class:`Place` in that line::
                       └───────── rejected, or its link broke ────────┘
 
 1. While earlier invocations still await their responses, a new invocation takes their route, even if the directory
-   names another host by now. The old host forwards the new invocation behind the earlier ones. The caller sends the new
-   invocation immediately, so a move adds a hop but no waiting.
-2. An invocation that cannot be sent waits in the line, and so do all later ones. The task of the oldest waiting
-   invocation looks up the route. That task then sends the waiting invocations in order, without an await between them.
-   The task stops at the first invocation that is still backing off before a retry.
-3. A rejected invocation waits again, at its original position in the line (the caller's queue for this actor). The
-   caller waits for the responses on the old route before it takes a new route.
+   names another host by now. The old host forwards the new invocation behind the earlier ones. So a move adds a hop,
+   but no waiting.
+2. If an invocation cannot be sent yet, it waits in the line, and so do all later ones. The oldest of them looks up the
+   route, and then sends the waiting invocations in order. It stops at the first one that is still backing off before a
+   retry.
+3. A rejected invocation returns to its original position in the line. Before the caller retries it on a new route, the
+   caller waits for the outstanding responses on the old route.
 
-A node that *forwards* invocations must keep their order too. It groups the invocations of one actor that have reached
-it along the same path, and keeps a :class:`Trail` for each group. The trail records the node to which the group was
-forwarded. Two rules apply within a trail:
+A node that *forwards* invocations must keep their order too. For each actor, it groups the invocations that have
+reached it along the same path. Such a group is a :class:`Trail`, and has two rules:
 
-4. While forwarded invocations are unanswered, the next invocation goes to the same node, even if the actor has
-   meanwhile moved to the forwarding node.
+4. While forwarded invocations are unanswered, the next invocation goes to the same node. That holds even if the actor
+   has meanwhile moved to the forwarding node itself.
 5. Once an invocation is rejected, the forwarding node also rejects the invocations that arrive behind it. Otherwise
    they would run before the retry of the rejected invocation.
-
-To find out which invocations came along the same path, the forwarding node uses the invocation's field ``attempts``,
-which counts hops as well as retries. The caller gives the same count to all invocations that it sends on one route, and
-each node that forwards them adds one. So invocations that have travelled together arrive with the same count, and one
-that has made an extra hop has a higher count.
-
-Invocations of an actor share a trail if they agree in all of the following:
-
-- the sender, which is the node or client that they have come from directly;
-- the count;
-- the list of nodes that have declined to host the actor.
-
-Different callers that send through the same node may therefore share a trail, which does no harm.
-
-Invocations with different ``attempts`` counts get separate trails for two reasons:
-
-- An invocation must be able to escape a routing loop. Suppose that stale directory caches make nodes A and B forward an
-  invocation to each other. The invocation reaches A with the count 1, and returns to A with the count 3. Each new count
-  starts a new trail, for which A looks up the actor's host again.
-
-  If A reused the earlier trail, the loop would outlast the stale caches. A trail keeps forwarding to the same node
-  while any of its invocations is unanswered (rule 4).
-- Retries must be able to get through. Suppose that a node rejects an invocation whose ``attempts`` is 0. By rule 5,
-  that invocation's trail then rejects every later invocation whose ``attempts`` is 0, which would include the retry. So
-  the caller sets the retry's ``attempts`` to 1, which starts a new trail.
 
 With rules 1 to 5, each node forwards the invocations in the order in which the previous node sent them, however often
 the actor moves.
 
-The caller tracks the order in a :class:`Line`, and each forwarding node tracks it in a :class:`Trail`. Both objects
-exist only while they have invocations, and for a short time after a rejection. They are separate for each actor, so a
-slow lookup or peer delays no other actor.
+Lines and trails exist only while they have invocations, and for a short time after a rejection. Each actor has its own,
+so a slow lookup or peer delays no other actor.
 
 An example
 ----------
@@ -96,16 +69,36 @@ unanswered ones (rule 1). A forwards 3 to B behind 1 and 2 (rule 4).
 
 Once all three are answered, C has no open invocation to follow, so it sends invocation 4 directly to B.
 
+Which invocations share a trail
+-------------------------------
+
+A forwarding node has to recognise the invocations that came along the same path. It uses the invocation's field
+``attempts``, a count to which each forwarding node adds one. The caller gives the same count to all invocations that it
+sends on one route, so invocations that travel together always have equal counts.
+
+Invocations of an actor share a trail if they agree in all of the following:
+
+- the count in ``attempts``;
+- the sender, which is the node or client that they have come from directly;
+- the list of nodes that have declined to host the actor.
+
+Different callers that send through the same node may therefore share a trail, which does no harm.
+
+The count also lets a retry through. After a rejection, a trail rejects all later invocations (rule 5), and would reject
+the retry too. So the caller sends the retry with a higher count, which starts a new trail.
+
+Finally, the count ends routing loops. Suppose that stale caches make nodes A and B forward an invocation to each other.
+In its old trail, A would keep forwarding it to B (rule 4). But the invocation returns with a higher count, so A starts
+a new trail, and looks up the actor's host again.
+
 Calls without a line
 --------------------
 
-A caller normally queues its invocations of an actor in a :class:`Line`, and a :class:`Place` records each invocation's
-position in that queue.
+An invocation of a local actor is usually the only one in flight for that actor, and so has no order to keep. To save
+time, it starts without a :class:`Line` or a :class:`Place`.
 
-An invocation of a local actor usually succeeds, and is usually the only one in flight for that actor. As an
-optimization, such a lone invocation starts without a line or a place. The two objects are created only if a second
-invocation of the actor starts, or if the first ends with anything but a result. They are then given the state that they
-would have reached if they had existed from the start.
+Those two objects are created later if they turn out to be needed: when a second invocation of the actor starts, or when
+the first does not return a result. They then get the state that they would have had by that time.
 
 Leaving a detour
 ----------------
@@ -117,9 +110,9 @@ So once a response shows that the actor has moved, the caller's :class:`Line` ke
 (``_DETOUR``). After that, the line *pauses*: it holds back new invocations until all those in flight are answered. The
 held invocations can then take the new route.
 
-The pause also ends detours further along the route. Suppose that the caller sends through a gateway node G, which
-forwards to the actor's old host. G keeps forwarding there as long as any invocation that it has forwarded is unanswered
-(rule 4). At the end of the pause, all the caller's invocations are answered, so G can switch to the new host.
+The pause also helps a forwarding node to leave a detour. Suppose that the caller sends through node G, which still
+forwards to the actor's old host. G may change its route only when it has no unanswered invocations (rule 4), and the
+caller's pause creates that moment.
 
 The pause costs only about one round trip, because the held invocations would have been queued behind the sent ones
 anyway.
@@ -134,20 +127,18 @@ A new invocation normally takes the route of the unanswered ones, but that works
 partitioned host never answers, so the invocations sent to it stay open for seconds after the actor has a new host. New
 invocations would follow them to the failed host.
 
-So on evidence of a failure, the open invocations become *overdue*: later invocations neither take their route nor wait
-for them. The evidence depends on the caller:
+So when a caller detects a failed host, it marks the invocations that it has sent there as *overdue*. Later invocations
+ignore the overdue ones: they neither take their route nor wait for them. A caller detects the failure in one of three
+ways:
 
-- If the caller is a node, it acts when it learns that a peer has stopped without draining. For example, it may see the
-  peer's lease end. The node marks its own invocations to that peer as overdue. It also discards its records of the
-  invocations that it has forwarded there (its trails), so that later invocations do not follow them.
-
-  The node may also hold invocations of other callers that it has not yet forwarded to that peer. It rejects those with
-  a text that ends in ``UNDRAINED``. A caller that receives this text marks its own invocations of the actor as overdue
-  too.
-- If the caller is a client, the evidence is that its gateway (the node to which it sends the invocations) has gone
-  silent. The client suspects a gateway when an invocation times out there, or a periodic check of the gateway fails. If
-  no result arrives from that gateway in the next 0.2 s, the invocations sent to it become overdue. The client applies
-  this rule only while some other gateway responds.
+- A node learns that a peer has stopped without draining, for example when it sees that the peer's lease has ended. The
+  node marks its invocations to that peer as overdue. It also stops forwarding other callers' invocations to that peer.
+- A forwarding node reports the failure. If that node still holds invocations for the failed peer, it rejects them with
+  a text that ends in ``UNDRAINED``. A caller that receives this text marks its other invocations of the actor as
+  overdue.
+- A client notices that its *gateway*, the node through which it sends, has gone silent. The first sign is a timed-out
+  invocation or a failed periodic check. If the gateway then returns no result for 0.2 s, while another gateway does
+  respond, the client marks its invocations there as overdue.
 
 A killed node causes a different problem: long backoffs can delay the invocations of its actors. Connections to that
 node are refused, but the directory names it as an actor's host until its lease ends. Meanwhile the caller retries each
@@ -166,24 +157,18 @@ These invocations may run out of order:
 
 - Invocations that were sent to a host that has failed. The caller marks them as *overdue*, and sends later invocations
   without waiting for them. If the caller retries an overdue invocation, later invocations may already have run.
-- Calls of re-entrant methods, calls within a transaction, and the runtime's own calls. These calls may overtake the
-  calls in the actor's mailbox, and do not join the actor's :class:`Line`. An earlier invocation may be waiting for such
-  a call, so making the call wait for that invocation could deadlock.
-- An invocation that the actor's node rejects for overload. It loses its position in the caller's queue for that actor,
-  for two reasons. First, the node may have accepted later invocations already. Second, the overload may affect only one
-  method, and calls of other methods should not wait for this invocation's retry.
+- Calls of re-entrant methods, calls within a transaction, and the runtime's own calls. An earlier invocation may be
+  waiting for such a call to finish. Making the call wait behind that invocation would deadlock.
+- An invocation that the actor's node rejects for overload. The node may already have accepted later invocations, so the
+  order cannot be kept. Also, if only one method is overloaded, calls of other methods should not wait for the retry.
 - An invocation that must be repeated, because its transaction had a conflict or its save was based on a stale record.
   Later invocations may run before the repetition.
-- Invocations that are still unanswered when the caller switches to a new route. Suppose that invocation 1 was sent to
-  node A, and that this route has since failed for another invocation. So invocation 2 must take a new route, to node B.
-  The caller waits for the response to 1 before it sends 2 (rule 3), but only for a limited time. Once that time has
-  passed, 2 may overtake 1.
+- Invocations that stay unanswered for too long when the caller has to change its route. The caller normally waits for
+  their responses before it uses the new route (rule 3). After a time limit it stops waiting, and later invocations may
+  then overtake them.
 
-  The time is limited because a response may never come. For example, a node may have failed unnoticed. Or an invocation
-  may be a long poll, which is ordered only because the caller does not know that its method is re-entrant.
-
-  Reaching the time limit does not always break the order. An unanswered invocation that is already in the new host's
-  mailbox still starts before the later ones.
+  The limit is needed because a response may never come: a node may have failed unnoticed, or the invocation may be a
+  long poll. An invocation that has already reached the actor's mailbox still keeps its place.
 """
 
 from __future__ import annotations

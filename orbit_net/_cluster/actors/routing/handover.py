@@ -6,21 +6,20 @@ nodes are active. Any other node that hosts it, because the primary has left or 
 Nodes may disagree about who is active, so the hash alone cannot keep an actor from running twice. The following rules
 prevent a second activation:
 
-1. Before a node activates an actor, it queries the peers that might host it. If one does, the invocation is forwarded
-   there. If two nodes query each other about the same actor, the node that the hash ranks higher for that actor
-   activates it.
-2. A node that would be a stand-in queries every peer. A primary also queries every peer at first, but only a stand-in
-   could host the primary's actor. So each response reports whether that peer is a stand-in for any actor, and later
-   queries skip the peers that are not.
-
-   Once a peer has reported that it is not a stand-in, the primary stops querying that peer. So a stable cluster soon
-   sends no queries.
-
-   Skipping the queries is safe because the peer must itself query the primary before it becomes a stand-in. When the
-   peer sends a query about one of the primary's actors, the primary therefore resumes querying that peer. It resumes
-   querying all peers when the list of nodes or a node's status changes.
+1. Before a node activates an actor, it queries the peers that might host it. If one does, the node forwards the
+   invocation there. If two nodes query each other about the same actor, the one that the hash ranks higher activates
+   it.
+2. A stand-in always queries every peer. A primary needs to query only the peers that are stand-ins, because no other
+   peer can be hosting its actors.
 3. When a primary returns, each stand-in deactivates the actors that it has hosted for that primary. By rule 1, the
    primary activates each actor only after that deactivation.
+
+To learn which peers are stand-ins, a primary first queries all of them. Each peer reports whether it is a stand-in for
+any actor, and the primary stops querying those that are not. So a stable cluster soon sends no queries.
+
+A peer cannot become a stand-in unnoticed, because it must query the primary first (rule 2). That query makes the
+primary resume querying the peer. The primary also resumes querying all peers when the list of nodes or a node's status
+changes.
 
 A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed, or
 may only be partitioned. A node cannot distinguish the two, and presumes the peer dead after ``_TRIES`` queries have

@@ -1,18 +1,17 @@
 """Computes actor fencing tokens that keep growing when etcd is restored from a backup or rebuilt. No I/O.
 
-A token is the sum of two numbers: the revision of the actor's key, and an offset that is stored in the directory. In
-normal operation both numbers only grow, so each token is higher than the previous one, whatever the nodes' clocks show.
+etcd's revision grows with each write, and so would make a good token. But restoring etcd sets the revision back, so
+tokens would repeat. Tokens therefore also follow the wall clock, which a restore does not set back.
 
-Restoring etcd sets both the revision and the offset back, so tokens could repeat. To prevent that, tokens also follow
-the wall clock, which a restore does not set back.
+A token is the revision of the actor's key plus an *offset*, which is stored in the directory. In normal operation both
+numbers only grow, so each token is higher than the previous one, whatever the nodes' clocks show.
 
-The offset plus etcd's current revision is called the *level*. It is an upper bound of all tokens issued so far. When a
-node places or claims an actor, it raises the offset as needed to keep the level close to the current time in
-microseconds. Tokens therefore keep growing with time, even if etcd loses its latest data.
+The offset plus etcd's current revision is called the *level*. No token issued so far is above it. When a node places or
+claims an actor, it raises the offset as needed to keep the level close to the current time in microseconds.
 
-A restore resets the level to the value that it had when the backup was taken, so the level is behind the clock. The
-next claim therefore raises the level to the current time. That is higher than every token from before the restore,
-because those tokens followed the clock too.
+For example, etcd is restored at 12:00 from a backup of 09:00. The level falls back to 09:00, although tokens up to
+12:00 have been issued. The first claim, at 12:05, raises the level to 12:05. So its token is again higher than all
+earlier ones.
 """
 
 from __future__ import annotations

@@ -21,23 +21,22 @@ Node C calls an actor that hashing gives to B. Then D calls it::
 Why a stale read is safe
 ------------------------
 
-*For finding an owner*, a stale read adds no risk, because nodes also cache the owners of actors and must tolerate stale
-cache entries. A node that receives a call checks for itself that it owns the actor, and forwards the call if it does
-not. After a call was forwarded or has failed, the next lookup reads through Raft.
+*Finding an owner.* A stale read may send a call to the wrong node, just as a stale cache entry may. That is harmless:
+the node that receives a call checks for itself that it owns the actor, and forwards the call if it does not. After a
+forwarded or failed call, the next lookup reads through Raft.
 
-*For claiming an actor*, which a node does before it activates the actor, a stale read needs more care. Suppose that
-node B reads that the actor's key is attached to B's lease. That was true at a past revision, and B must know that it is
-still true.
+*Claiming an actor.* A node claims an actor just before activating it, and here a stale read needs more care. Suppose
+that node B reads that the actor's key is attached to B's lease. That was true at a past revision, and B must know that
+it is still true.
 
-What B has read stays true until the key is deleted, because placing an actor never overwrites a key. The nodes delete
-the key in two ways, and in neither does B act on a stale read:
+It stays true until the key is deleted, because a key is never overwritten. Nodes delete the key in two ways, and B
+knows of the deletion in both:
 
-1. B's lease expires or B revokes it, and etcd then deletes the attached key. B keeps a conservative expiry time on its
-   own clock (see ``Incarnation``), and so stops using the lease before it can expire. B also stops using the lease
-   before revoking it, so B never claims an actor under an ended lease.
-2. B releases the actor, which deletes the key. etcd's response raises B's *floor* (the lowest revision that B accepts
-   in a read) to the revision of that deletion. If that response was lost, B repeats the release, and does not claim the
-   actor again until a response has arrived. So each read that B accepts afterwards includes the deletion::
+1. B's lease ends, and etcd deletes the keys that are attached to it. B has stopped using the lease by then. It tracks
+   the expiry on its own clock with a safety margin (see ``Incarnation``), and also stops before it revokes the lease.
+2. B releases the actor, by deleting the key itself. B does not claim the actor again until etcd has confirmed the
+   deletion, and repeats the request if necessary. The confirmation raises B's floor, so B discards any read from before
+   the deletion::
 
        B  releases the actor                 revision 42, which is now B's floor
        A  is assigned the actor, and runs it revision 43

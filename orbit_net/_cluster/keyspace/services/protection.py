@@ -10,12 +10,12 @@ The check must work even on a node whose copy of the keys lags behind the leader
 stored keys:
 
 - A protected key is recognized by its prefix.
-- A protected lease is recognized by its ID, which comes from a reserved range. Checking whether protected keys are
-  attached to the lease would not work, because a newly granted lease has no keys yet.
+- A protected lease is recognized by its ID, which comes from a reserved range. So it is protected even before any key
+  is attached to it.
 
-In one case the rules do depend on a stored key. While the protection is being turned on node by node, some nodes still
-have leases with ordinary IDs. Those leases cannot be recognized by their IDs. But each node attaches a registration key
-to its lease, so a lease with such a key is also protected.
+There is one exception, for the time in which the protection is turned on node by node. A node that has not been
+restarted yet still has a lease with an ordinary ID. Such a lease is recognized by a stored key after all: the node's
+registration, which is attached to the lease.
 """
 
 from __future__ import annotations

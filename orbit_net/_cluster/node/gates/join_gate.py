@@ -15,12 +15,11 @@ These invocations are not rejected:
   so a rejection would not help them. The node therefore lets their invocations wait for the lookup.
 - An invocation that reaches a node which is shutting down and has revoked its lease. The node forwards it.
 
-A healthy node joins within 1 s of its start. So during that second, an invocation normally waits for the node to join.
-If the node has not joined by the end of that second, it rejects the waiting invocations.
+A healthy node joins within 1 s of its start. So an invocation that arrives in that first second waits for the node to
+join. It is rejected only if the node has still not joined when the second ends.
 
-An invocation waits only if its caller would still have at least 1 s afterwards to retry on another node. Suppose that a
-node starts at 0 s, and an invocation arrives at 0.3 s. The wait can last until 1 s, so the invocation waits only if its
-deadline is at 2 s or later. If the deadline is earlier, the node rejects the invocation without waiting.
+This wait must leave the caller at least 1 s to retry on another node. So an invocation waits only if its deadline is at
+least 2 s after the node's start. With an earlier deadline, it is rejected immediately.
 """
 
 from __future__ import annotations

@@ -5,12 +5,11 @@ this node was running normally. It also matters at which stage the connection ha
 
 - A failed TCP connection counts. A busy peer cannot cause it, because the kernel accepts connections even for a slow
   process.
-- A failed handshake may only mean that the peer's process is slow. So the failure counts only if the peer later reports
-  that its own process was running normally at the time. The report arrives over a connection that the peer has opened
-  to this node.
+- A failed handshake may only mean that the peer is slow. So it counts only if the peer later reports that it was
+  running normally at the time.
 
-  For example, a healthy peer may be behind a proxy that accepts connections but cannot forward them. Handshakes with
-  that peer fail, but the peer can still connect to this node and send its report.
+  The peer can still send that report, over a connection that it opens itself. For example, the peer may be healthy, but
+  behind a proxy that accepts incoming connections and fails to forward them.
 - Wrong credentials count, because slowness cannot cause them.
 """
 

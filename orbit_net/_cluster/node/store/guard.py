@@ -4,9 +4,9 @@ The guard runs a *check* every second, which detects two faults:
 
 - A wrong store. The check reads the store's identity, a record with the store's random ID. It compares that identity
   with the identities that this node and its peers have recorded.
-- A store that has lost data. The check reads some *witnesses*: records whose version this node knows, such as those
-  that it has saved last. A record's version never decreases, so a witness with a lower version proves that the store
-  was rolled back.
+- A store that has lost data. The node remembers the versions of a few records, such as those that it has saved last.
+  The check reads these *witnesses* again. Versions never decrease, so a lower version proves that the store was rolled
+  back.
 
 Requests to the store must not rely on an outdated check. So a request waits for a new check if the last check is over
 2 s old, or if any request has failed since the last check.

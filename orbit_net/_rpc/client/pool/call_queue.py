@@ -4,12 +4,12 @@ A *member* is one of the pool's connections to the endpoint. While any member is
 endpoint's queue, which this module implements. The oldest call gets the next free stream of any member, and the pool
 connects further members for the calls that still wait.
 
-Each member also has a queue of its own. While no member is connected, a call keeps its position in the endpoint's queue
-and is also *parked* in one member's own queue. A parked call behaves as it would on an ordinary channel: it triggers a
-connection attempt, and if that fails, the call fails too unless it is wait-for-ready.
+If no member is connected, a waiting call has to behave as on an ordinary channel. It must trigger a connection attempt,
+and fail if that attempt fails, unless it is wait-for-ready. To get that behaviour, the call also joins one member's own
+queue, where it is *parked*. It keeps its position in the endpoint's queue meanwhile.
 
-Calls must get their streams oldest first. So a member that connects does not start its parked calls immediately. It
-first notifies the endpoint's queue, which removes the parked calls from all members' queues.
+When a member connects, it must not start its parked calls, because older calls may be parked on other members. So the
+endpoint's queue first takes all parked calls back, and then hands out the streams, oldest call first.
 """
 
 from __future__ import annotations

@@ -8,10 +8,11 @@
 Attempts have no tasks of their own. When the hedging delay has passed, the channel's timer task starts the next
 attempt.
 
-When input arrives for an attempt, the connection's reader task does not act on it. Acting on it could mean resetting
-other streams or sending on them, while the reader is still in the middle of processing input. So the reader only wakes
-another task: the application's task that is waiting on the call or, if there is none, the timer task. The woken task
-checks all attempts, and decides how the call continues.
+Input for one attempt can affect the others: a response, for example, cancels them. The connection's reader task must
+not do that while it is still in the middle of its input. So it only wakes another task, which checks all attempts and
+decides how the call continues.
+
+That other task is the application's own, if it is waiting on the call. Otherwise it is the channel's timer task.
 """
 
 from __future__ import annotations

@@ -17,14 +17,13 @@ runs a *survey*, which visits all open calls and adds up the memory of their req
 The server is in one of three states:
 
 - *Free*: neither of the conditions below holds, and the budget has no effect.
-- *Crowded*: the requests hold more than the budget. With the default budget, the process must also be using at least
-  half of its memory limit. In this state, large messages wait, and a call whose large message has stopped arriving is
-  ended.
-- *Danger*: the process uses 90% of its memory limit, and the requests could, in the worst case, hold more than the
-  budget. The server then ends calls, starting on the connection whose requests hold the most memory.
+- *Crowded*: the requests hold more than the budget. Large messages now wait, and the server ends any call whose large
+  message has stopped arriving. The default budget has this effect only once the process uses half of its memory limit.
+- *Danger*: the process uses 90% of its memory limit, and the requests may be the cause. The server now ends calls,
+  starting on the connection whose requests hold the most memory.
 
-The server enters *danger* only if the requests could hold more than both the configured budget and the default one. So
-configuring a budget below the default does not bring *danger* sooner.
+The requests count as a possible cause of danger if, in the worst case, they hold more than the budget. If the program
+has configured a budget below the default, this test uses the default, so a small budget ends no more calls.
 
 An example
 ----------
@@ -51,26 +50,24 @@ The server first considers the waiting messages that have fully arrived, and the
 each group, it starts with the connection whose requests hold the least memory. Any one of three rules admits a message:
 
 1. The message fits the budget, because memory was freed.
-2. The message's connection holds at most 1/32 of the budget in other requests, and the *reserve* is not used up. The
-   reserve is memory on top of the budget, half as large as the budget. It is kept for this rule, so that one greedy
-   client does not delay the others.
-3. No other message is *in progress*. A message is in progress from its admission, by any rule, until its handler gets
-   it. So this rule admits one message at a time. A message that is still arriving one second after its admission no
-   longer counts as in progress, so a slow sender cannot block the others.
+2. The message's connection holds little: at most 1/32 of the budget. This rule keeps one greedy client from delaying
+   the others. It draws on a *reserve*, which adds half as much again to the budget, and applies until that reserve is
+   used up.
+3. No other admitted message is still on its way to its handler. So messages continue one at a time, even when the
+   budget is full. A message that is still arriving one second after its admission is ignored here, so a slow sender
+   cannot block the others.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
-If handlers, rather than half-received messages, fill the budget, there is normally no deadlock: handlers free their
-requests without further input. Rule 3 is therefore suspended while the handlers of other calls hold more than half of
-the budget.
+There is normally no such deadlock if handlers hold the memory, because they free it when they finish. Admitting more
+messages would then only use more memory. So if handlers hold over half of the budget, rule 3 admits a message only in
+two cases:
 
-Even then, rule 3 still admits a message in two cases:
-
-- The process uses less than 80% of its memory limit, and the program has not configured a budget of its own. The
-  process then has memory to spare. Without this exception a message could still wait for ever, because the handler of
-  an idle stream may never free its last request.
-- The message needs no additional memory, because it is no larger than the previous message of its call. The handler
-  drops the previous message when it gets the new one.
+- The process has memory to spare: it uses less than 80% of its limit, and the program has configured no budget. Waiting
+  would be pointless then, and might never end, because the handler of an idle stream can hold its last request for
+  ever.
+- The message is no larger than the previous message of its call. The handler drops that one when it gets the new one,
+  so no more memory is needed.
 
 Danger
 ------
@@ -92,16 +89,15 @@ event loop busy. They would also give a client time to replace the ended calls w
 The cost
 --------
 
-A survey visits every call, to add up the memory of the requests. So a server that is within its budget runs a survey
-only when a cheaper check shows a need. The cheaper check leads to a survey in two cases:
+A survey is expensive, because it visits every open call. So a server that is within its budget runs a survey only if a
+cheap check finds one of these signs:
 
 - The operating system reports that the process uses much of its memory limit.
-- The program has configured a budget, and the requests might have outgrown it. The check estimates their memory as the
-  last survey's total plus the bytes that were received or decoded after that survey.
+- The program has configured a budget, and the last survey's total plus the bytes received or decoded since then exceeds
+  it.
 
-To trigger that check, readers and decoders report how many bytes they have received or decoded. The check runs after
-every 64 KiB to 16 MiB of reported bytes: the less memory is left, the more often. Apart from these reports, the budget
-does no bookkeeping for a small message.
+For that check, readers and decoders count the bytes that they receive or decode. The check runs after every 64 KiB to
+16 MiB: the less memory is left, the more often. Apart from this count, a small message costs no bookkeeping.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Decides from status reports whether the nodes of a cluster can serve, and can reach each other.
 
-A rolling restart must not look like a fault. While a node is down its peers fail to connect to it, and after its return
-they still report failure until their backoff ends. So a connection failure between two nodes counts as a fault only
-once both have been running for 10 s (``STARTUP``). The reported duration of the failure leaves out the time during
-which either node was down.
+A rolling restart must not look like a fault. Connections to a node fail while it is down, and its peers report that
+failure until they next try to connect. So a failure is ignored until both nodes have been running for 10 s
+(``STARTUP``), which gives the peer time to reconnect.
+
+When a failure is reported, its duration leaves out the time during which either node was down.
 """
 
 from __future__ import annotations

@@ -3,20 +3,16 @@
 A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. A deleted actor still
 has a record in the store, which holds no state but may hold receipts.
 
-An actor drops expired receipts only when it saves a new receipt. For example, it drops the receipts of calls with an
-idempotency key only when it saves another call with a key. A deleted actor may never be called again, so its last
-receipts would stay for ever.
+An actor drops its expired receipts only when it saves a new receipt of the same sort, such as another one with an
+idempotency key. A deleted actor may never be called again, so its last receipts would stay for ever.
 
 To remove those receipts, the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record
 has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
 record for receipts (its :mod:`archive`), the node empties that too.
 
-The actor's main record stays in the store, so that the actor can still reject a very late retry. For that purpose, the
-record keeps the timestamp of the newest receipt that was removed (:meth:`Receipts.without_results`).
-
-Suppose that this timestamp is 10:00 on Monday, and a retry arrives on Wednesday. If the call's first attempt was sent
-at or before 10:00 on Monday, the actor rejects the retry. The call may have been applied already, and no receipt is
-left to show whether it was.
+The actor's main record stays in the store, and keeps the time of the newest removed receipt
+(:meth:`Receipts.without_results`). The actor needs that time to reject a very late retry. If the call was first sent
+before that time, it may already have been applied, and no receipt is left to show it.
 
 The nodes could avoid sweeps by adding each deleted actor to the store's index of due reminders. They do not, for three
 reasons:
@@ -30,11 +26,8 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor stops using its cached record one hour before its receipts expire. Suppose that an actor deletes its state
-  but stays active, and that its receipts expire at 10:00. A sweep leaves the record alone until 10:00. From 09:00, the
-  actor rereads the record from the store before it runs a call.
-
-  The extra hour is a margin, in case the sweeping node's clock is ahead.
+- The actor does not use a cached record that a sweep may have changed. From one hour before its receipts expire, it
+  rereads the record for each call. The hour is a margin, in case the sweeping node's clock is ahead.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

@@ -1,8 +1,12 @@
 """Straight-line converters for the usual dataclass, since every turn decodes and encodes its whole state. No I/O.
 
-These converters handle the simple case: the class's constructor only assigns its fields, the data being converted has
-exactly those fields, and no visitor (the hook that tracks unknown fields) is in use. Every other case goes to the
-general converter. Both give the same results and errors.
+These converters handle only the simple case, in which all of the following hold:
+
+- The class's constructor does nothing but assign its fields.
+- The data has exactly the fields of the class.
+- Unknown fields are not being tracked.
+
+Every other case goes to the general converter, which gives the same results and errors.
 
 For a state of 50 objects, these converters save 11 % of the CPU instructions of a whole durable call on SQLite. For a
 state of one small object, they save at most 2 %. Both figures were counted by cachegrind.

@@ -12,21 +12,20 @@ In memory, a tagged value is an instance of a subclass of ``dict``, ``list``, ``
 attribute ``tag``. A tuple needs no such subclass, because its Python type already shows that it is a tuple.
 
 In a stored record or an invocation's header, the tags are kept *beside* the value, so a reader that does not know tags
-can ignore them. They form a tree that mirrors the value. In the tree ``{".payments": ["Card", null]}``, the key
-``.payments`` names the field ``payments``. That field's first item has the tag ``Card``, and its second has none.
+can ignore them. They form a tree with the same shape as the value:
 
-A value's tree has one of three forms:
+========================================= ===============================================================
+Tree                                      Meaning
+========================================= ===============================================================
+``"Card"``                                the value has the tag ``Card``
+``["Card", null]``                        in this list, the first item has the tag, and the second has none
+``{".payment": "Card"}``                  the value's field ``payment`` has the tag
+``{"is": "Order", ".payment": "Card"}``   in addition, the value itself has the tag ``Order``
+``{"is": "tuple", "items": ["Card"]}``    the list itself has the tag ``tuple``, and its item has ``Card``
+========================================= ===============================================================
 
-- The tree is a string if only the value itself has a tag. The string is that tag.
-- The tree is an array if the value is a list that has no tag of its own, but has tags in its items. The array has a
-  tree for each item, or null for an item without tags. For example, ``["Card", null]`` describes a list of two items,
-  of which only the first has a tag.
-- The tree is an object in two cases: the value has tagged fields, or it is a tagged list whose items also have tags.
-  The object can have three sorts of keys:
-
-  - The key ``is`` holds the value's own tag.
-  - A key that starts with a dot, such as ``.payments``, holds the tree of that field.
-  - The key ``items`` holds the array of the items' trees, for a list that also has its own tag.
+Trees nest: the entry for a field or an item can be any of these forms. For example, ``{".payments": ["Card", null]}``
+tags the first item of the field ``payments``.
 """
 
 from __future__ import annotations

@@ -3,14 +3,14 @@
 An actor's record holds all its receipts (the stored results of its calls), which can take some hundred kilobytes. A
 transaction writes up to 32 records, which together may be too large for one commit.
 
-In that case, some of the actors first have their stored receipts copied. Each actor's copy goes to a second record of
-its own, its *archive*. The commit then writes the main records of those actors without the archived receipts. Such a
-record has ``"format":2``, which means that a reader must load the archive too. The next save that is small enough
-writes all receipts to the main record again, with the usual ``"format":1``.
+In that case, the node first copies the stored receipts of some actors elsewhere. Each such actor has a second record
+for the copy, its *archive*. The commit can then leave those receipts out of the actor's main record.
 
-Writing an archive is safe even if the commit never follows. The archive is a copy of all receipts that the actor has
-stored so far. It is written only if the main record has not changed since those receipts were read. So a reader finds
-the same receipts before and after the archive is written.
+A main record without its archived receipts has ``"format":2``, which means that a reader must load the archive too. The
+next save that is small enough puts all receipts back into the main record, with the usual ``"format":1``.
+
+Writing an archive is harmless if the commit never follows, because the archive only repeats receipts that the main
+record already has. To ensure that, the archive is written only if the main record is unchanged since it was read.
 """
 
 from __future__ import annotations

@@ -1,48 +1,72 @@
 """The receipts by which an actor applies each call at most once. No I/O.
 
-A *receipt* is the stored outcome of a call, from which the actor answers a repetition of that call. An actor's record
-has three tables of receipts: ``keys``, ``slots`` and ``retries``.
+The problem
+-----------
 
-The table ``keys`` recognises the calls that a program repeats. It has a receipt for each idempotency key.
+A caller that gets no response sends its call again, but the actor may already have applied the first attempt. So an
+actor saves the outcome of a call together with its state. That outcome is the *receipt*, from which the actor answers a
+repetition. The hard part is that a record must stay small, so old receipts have to be dropped.
 
-The table ``slots`` recognises the runtime's own retries. A caller sends each call in a *slot*, which carries one call
-at a time, as in NFSv4.1 sessions (RFC 8881 §2.10.6). Each call in a slot has a higher sequence number than the one
-before. When a higher number arrives, the actor knows that the previous call has ended, so it keeps only the latest
+The idea
+--------
+
+An actor's record has three tables:
+
+=========== ================================================= ==========================
+Table       Recognises                                        Has an entry for each
+=========== ================================================= ==========================
+``keys``    a call that the program repeats                   idempotency key
+``slots``   a call that the caller's runtime retries          slot
+``retries`` a first attempt that arrives after its own retry  slot that has had a retry
+=========== ================================================= ==========================
+
+A caller sends each call in a *slot*, which carries one call at a time, as in NFSv4.1 sessions (RFC 8881 §2.10.6). The
+calls in a slot are numbered. When call 8 arrives, the actor knows that call 7 has ended, and so keeps only the latest
 receipt of each slot.
 
-Old receipts are dropped, so a missing receipt does not prove that a call is new. Each table therefore keeps a
-*horizon*: the time of the latest receipt that it has dropped. When a retry finds no receipt, the actor compares the
-time of the call's first attempt with the horizon of ``slots``:
+A table drops its old entries, so a missing entry does not prove that a call is new. Each table therefore remembers the
+time of the newest entry that it has dropped: its *horizon*. For calls sent after the horizon, the table is complete.
 
-- If the first attempt was sent after the horizon, the call has certainly not been applied, and the retry runs.
-- Otherwise the call may have been applied, and the actor rejects the retry.
+An example
+----------
 
-A *first* attempt is not rejected merely because its time is before the horizon of ``slots``. The attempt's time comes
-from the caller's clock, so a slow clock can make even a new call look older than the horizon.
+The horizon of ``slots`` is 10:00. A retry arrives, and the table has no receipt for it. The retry carries the time at
+which the call was first sent:
 
-The table ``retries`` covers the rare case in which a retry overtakes the first attempt. When the actor applies the
-retry, it records the call's slot and sequence number in ``retries``, which keeps its entries much longer than ``slots``
-does. So the actor recognises the late first attempt as a duplicate even after ``slots`` has dropped the receipt.
+- If the call was first sent at 10:01, its receipt could not have been dropped yet. So the call has never been applied,
+  and the actor runs it.
+- If the call was first sent at 09:59, it may have been applied, and its receipt dropped. The actor rejects the retry,
+  because running it could apply the call twice.
 
-``retries`` also drops old entries, so a missing entry does not prove that a first attempt is new. If the entry is
-missing, the actor compares the attempt's time with each table's horizon, the time of the latest entry that the table
-has dropped. Suppose that the horizon of ``slots`` is 10:00, and the horizon of ``retries`` is 08:00:
+A late first attempt
+--------------------
 
-- A first attempt from 09:00 is allowed to run. That time is after the horizon of ``retries``, so an applied retry would
-  still have an entry in that table, and there is none.
-- A first attempt from 08:00 or earlier is rejected, because it could be a duplicate. A retry of that call may already
-  have been applied, and both tables may since have dropped their entries for the call.
+A first attempt can be delayed in the network until after its retry has been applied, and even until ``slots`` has
+dropped that receipt. The actor must not apply the call again. But it cannot reject every first attempt that looks old,
+because a caller with a slow clock makes new calls look old too.
 
-A caller whose clock is ahead could make the actor reject other callers' retries. The reason is that a receipt in
-``slots`` gets its time from its caller's clock. Suppose that it is 10:00, but one caller's clock shows 11:00. Without a
-precaution, that caller's receipt would have the time 11:00, and dropping the receipt would move the horizon to 11:00.
+So whenever the actor applies a retry, it also notes the call in the table ``retries``. Retries are rare, so this table
+can keep its entries for 24 hours, against 2 minutes in ``slots``. The actor rejects a first attempt that it finds in
+``retries``.
 
-For the next hour, the other callers' calls would all have times before the horizon. The actor would therefore reject
-each retry for which it has no receipt, even if the call was never applied.
+A first attempt that is in neither table is rejected only if it is older than the horizons of both tables. Suppose that
+those are 10:00 for ``slots``, and 08:00 for ``retries``:
 
-To prevent that harm, the actor caps a receipt's time at the current time on its own clock. It also records by how much
-the caller's clock is ahead (the caller's *lead*). When that caller retries a call, the actor subtracts the lead from
-the call's timestamp before comparing it with the horizon. The timestamps of other callers are not adjusted.
+- The attempt was sent at 09:00. If a retry had been applied, ``retries`` would still list it. So the call is new, and
+  the actor runs it.
+- The attempt was sent at 07:00. A retry may have been applied, and both tables may have dropped it since. So the actor
+  rejects the attempt.
+
+A caller whose clock is ahead
+-----------------------------
+
+A receipt in ``slots`` gets its time from the caller's clock, and one wrong clock must not harm other callers. Suppose
+that it is 10:00, but one caller's clock shows 11:00. Dropping that caller's receipt would move the horizon to 11:00.
+For an hour, the actor would then reject every retry that has no receipt.
+
+So the actor stores that receipt with its own time, 10:00. It also records that this caller's clock is one hour ahead,
+which is the caller's *lead*. When the same caller retries a call, the actor subtracts the lead from the call's time
+before comparing it with the horizon.
 """
 
 from __future__ import annotations

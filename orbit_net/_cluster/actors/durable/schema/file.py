@@ -1,12 +1,13 @@
 """The schema file: the schemas of an application's types, as text for version control. No I/O.
 
 The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema is
-written on one line. An earlier schema is dropped from the file if a later schema differs from that schema only by
-additions.
+written on a single line. To keep the file short, an earlier schema is left out if a later one merely adds to it.
 
-The file also has one line for each upgrade step (the conversion from one schema version to the next). It further
-records each type's *interface*, chiefly the parameters and results of its public methods. Each method has one line for
-its parameters, and one for its result. The older orbit_net 0.4.0 ignores the lines of upgrade steps and interfaces.
+The file has two more sorts of entry, both of which orbit_net 0.4.0 ignores:
+
+- Each upgrade step (the conversion from one schema version to the next) has one line.
+- Each public method has one line for its parameters, and one for its result. These lines are the main part of the
+  type's *interface*.
 """
 
 from __future__ import annotations

@@ -1,43 +1,47 @@
 """Guesses the upgrade steps that a schema history does not record, and discards wrong guesses. No I/O.
 
-A node must notice when a class has lost an *upgrade step*: the part of its ``upgrade_state`` hook that converts a state
-of one version to the next. For that purpose the store keeps a *schema history* of each type, which lists the type's
-schemas and upgrade steps. :mod:`.upgrade_steps` compares the class with that history.
+The problem
+-----------
 
-A history written by the older orbit_net release 0.4.0 contains only schemas, and no upgrade steps. A node that reads
-such a history has to guess. Each schema does show whether the class had an ``upgrade_state`` hook. So the node guesses
-at most one step: the step that was probably added together with the hook.
+An *upgrade step* is the part of a class's ``upgrade_state`` hook that converts a state of one version to the next. A
+node must notice if such a step is deleted. So the store keeps a *history* of each type's schemas and steps
+(:mod:`.upgrade_steps`).
 
-Suppose that the class had no hook in version 1, and first had one in version 2. The hook was then probably added to
-convert version 1 to version 2. If a later version of the class has no hook, it has probably lost that upgrade step.
-:func:`is_suggested` decides from the schemas whether to make such a guess.
+orbit_net 0.4.0 records only the schemas, and no steps. When a newer node reads a history from that release, it has to
+guess which steps the class once had.
 
-A guessed upgrade step may not exist, because a class can have a hook that converts nothing. So the node *probes* the
-hook: it calls the hook on a dummy state, and observes which fields the hook uses. The dummy state has placeholder
-objects instead of values.
+The idea
+--------
 
-If the hook uses no field for that version, the probe does not show the step. The node then normally discards the guess
+Each recorded schema shows whether the class had a hook. Suppose that version 1 had none, and version 2 had one. The
+hook was probably added to convert version 1 to version 2, so that step probably exists. This is the only step that a
+node ever guesses (:func:`is_suggested`).
+
+A guess can be wrong, because a hook may convert nothing. So the node tests the guess with a *probe*: it calls the hook
+on a dummy state, and watches which fields the hook uses. If the hook uses none, the node normally discards the guess
 and logs a warning.
 
-In three cases, the node keeps the guess although the probe does not show the step, because an earlier version of the
-hook may have performed that step. The current hook does not perform it, so the node rejects any stored record that
-needs the step. These are the cases:
+In three cases the node keeps the guess anyway, and assumes that the step was deleted. It then does not read the records
+that need the step:
 
 - The class sets ``strict_upgrades``.
 - The class has no hook any more.
-- This deployment introduces a new version of the class, and its hook does not touch the old state at all. Suppose that
-  the guessed step converts version 1 to 2, and that the class is now going from version 2 to 3. The probe tests only
-  the new hook, so the previous hook may still have had the step.
+- The class is being deployed with a higher version, and the new hook returns the old state untouched. The step may have
+  been deleted in this very deployment.
 
-A history written by orbit_net 0.5.0 may contain a guessed step that looks like an observed one. That release also
-guesses a step when the history has none, but records the guess as if a probe had shown the step.
+Guesses by orbit_net 0.5.0
+--------------------------
 
-So a node newer than 0.5.0 checks whether a recorded step could be such a guess. Suppose that the class first had a hook
-in version 2. Release 0.5.0 then guesses only the step from version 1 to 2, and only when it runs version 3 or later. So
-that step can be a guess only if the history has version 3 or later.
+orbit_net 0.5.0 makes the same guess without testing it, and records it like a step that it has observed. So a history
+from that release may list a step that never existed. Such an entry would make the node reject good records.
 
-If a recorded step could be a guess, and the node's own probe does not show it, :func:`is_unfounded` decides whether to
-discard the step. The decision depends on whether the hook touches the old state at all, and on how the schemas differ.
+A recorded step can be such a guess only if both of these hold:
+
+- It leads to the first version that had a hook, such as the step from 1 to 2 above.
+- The history also has a later version, such as 3. Release 0.5.0 guesses only when it runs such a version.
+
+If both hold, the node probes the hook. If the probe finds no such step, the step was either never there or has been
+deleted. :func:`is_unfounded` decides which to assume, from the hook and from the differences between the schemas.
 """
 
 from __future__ import annotations

@@ -8,28 +8,18 @@ A history is stored either in a schema file (:mod:`.file`), or in the state stor
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
-The record may also have the field ``steps``. For each earlier version, that field describes the conversion to the next
-version, its *upgrade step* (:class:`UpgradeStep`). The older orbit_net 0.4.0 does not know this field, and drops it
-when it writes the record.
+The record may also have the field ``steps``, which lists the class's *upgrade steps*: the conversions from each version
+to the next (:class:`UpgradeStep`). orbit_net 0.4.0 does not know this field, and drops it when it writes the record.
 
-Each item of ``steps`` has a list ``converts``, which names the fields that the upgrade step converts. If it is not
-known which fields the step converts, the list is ``["state"]``, which stands for the whole state. Release 0.5.0 writes
-``["state"]`` in two different cases:
+Each step has a list ``converts``, which names the fields that the step converts. If those fields are not known, the
+list is ``["state"]``, which stands for the whole state.
 
-- It has seen ``upgrade_state`` perform the upgrade step.
-- It has only guessed that the upgrade step exists (see :mod:`.guessed_steps`).
+orbit_net 0.5.0 also writes ``["state"]`` for a step that it has only guessed, and that may not exist. So a newer node
+checks each step with that list, and discards the wrong guesses (:mod:`.guessed_steps`).
 
-The two cases look the same in the record. A step that 0.5.0 has observed must be kept, but a guessed step that does not
-exist should be discarded. So a node newer than 0.5.0 checks each step that is recorded as ``["state"]``. To judge
-whether the step exists, the node calls ``upgrade_state`` with placeholder values, and compares the recorded schemas.
-
-If the check does not find a wrong guess, the node keeps the step and adds the mark ``"certain":true`` to its item. A
-marked step may be one that 0.5.0 has observed or one that it has guessed. Either way, the step is never again checked
-for being a wrong guess.
-
-Release 0.5.0 drops the mark when it writes the record.
-
-A schema file needs no mark, because a wrong guess fails the schema check before the file is written.
+A step that passes this check gets the mark ``"certain":true``, and is not checked again. Release 0.5.0 drops the mark
+when it writes the record. A schema file needs no such mark, because a wrong guess fails the schema check before the
+file is written.
 """
 
 from __future__ import annotations

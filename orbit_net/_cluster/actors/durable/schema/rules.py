@@ -1,11 +1,11 @@
 """Compares two schemas, to find what happens to values that were stored in one and are read in the other. No I/O.
 
-The rules "replaced", "restored" and "reused" in :data:`RULES` depend on the order of several deployments. Comparing two
-schemas cannot show that order, so :mod:`.history` checks those three rules.
+Some problems depend on the order of several deployments, which two schemas alone do not show. :mod:`.history` handles
+those: it checks the rules "replaced", "restored" and "reused" of :data:`RULES`.
 
-:mod:`.history` also discards some of the changes that this module reports. Suppose that one deployment removes a field,
-and a later deployment adds another. Comparing the first schema with the last, this module may report a rename.
-:mod:`.history` discards that rename, because no single deployment has made both changes.
+:mod:`.history` also discards false renames. Suppose that one deployment removes the field ``a``, and a later one adds
+``b``. Comparing the first schema with the last, this module may report that ``a`` was renamed to ``b``. The history
+shows that the two changes were separate.
 """
 
 from __future__ import annotations

@@ -16,9 +16,9 @@ A *probe* calls the hook with a dict that has *placeholders* instead of values. 
 placeholder. Almost any other use, such as arithmetic or a comparison, raises an exception that ends the call and names
 the placeholder's field.
 
-If the hook returns normally, the probe finds the changed fields by comparing the returned dict with the original. Some
-uses of a field, such as the test ``is None``, neither change the dict nor make the placeholder raise its exception. To
-detect those uses, the dict also records which fields the hook has looked up.
+If the hook returns normally, the probe compares the returned dict with the original, to find the changed fields. The
+dict also records which fields the hook looks up. That catches a test such as ``data["name"] is None``, which changes
+nothing and raises no exception.
 
 The result of a probe is an :class:`Effect`. Its ``paths`` are the fields that the hook has used, and ``is_complete`` is
 whether the hook ran to its end. The table gives the effects of some *upgrade steps* (the hook's code for one version)
@@ -33,13 +33,11 @@ The upgrade step                              ``paths``                        `
 ``raise ValueError``                          ``state``, which means unknown   no
 ============================================= ================================ ============================
 
-When the hook uses a placeholder as a real value, the placeholder raises an exception, which ends the probe. But a
-placeholder can outlive the probe, and must not raise that exception in unrelated code. Suppose that the hook logs a
-placeholder, and another thread formats the log record after the probe has ended. An exception from the placeholder
-would then disrupt the logging thread.
+A placeholder can outlive its probe. For example, the hook may log the placeholder, and another thread may format that
+log record later. If the placeholder raised its exception there, it would disrupt the logging thread.
 
-So a placeholder raises the exception only during its own probe, and only in that probe's thread. Anywhere else it is
-*inert*: it acts as an empty mapping, and prints as the path of its field.
+So a placeholder raises only during its own probe, and only in that probe's thread. Anywhere else it is *inert*: it acts
+as an empty mapping, and prints as the path of its field.
 
 The probe is a heuristic, and is not to be extended. A class that needs certainty sets ``strict_upgrades``.
 """

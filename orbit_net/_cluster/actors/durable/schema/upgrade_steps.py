@@ -1,62 +1,70 @@
 """Finds the conversions that a class's ``upgrade_state`` lacks. No I/O.
 
+The problem
+-----------
+
 A class converts old states in its ``upgrade_state`` hook. An *upgrade step* is the part of that hook that converts a
 state of one version to the next. Upgrade step 1 converts version 1 to version 2.
 
-Suppose that an upgrade step converts a balance from cents to euros, and that a later release of the class drops this
-step. A node must notice the loss, or it would read old balances as euros. Comparing types does not reveal the loss,
-because cents and euros may both be integers. Checking that the hook changes each old record does not work either,
-because even a correct step leaves a balance of zero unchanged.
+Suppose that a step converts a balance from cents to euros, and that a later release of the class drops this step. A
+node must notice the loss, or it would read old balances as euros.
 
-So a node *probes* each upgrade step: it calls the ``upgrade_state`` hook with placeholders instead of values, and sees
-which fields the hook converts. It records those fields in the type's *schema history* in the store.
+Comparing types does not reveal the loss, because cents and euros may both be integers. Nor can the node require that
+the hook changes every old record, because even the correct step leaves a balance of zero unchanged.
 
-Two changes do not count as conversions, because the class would make them without the hook. One is giving a new field
-its default value. The other is removing a stored field that the class no longer has.
+The idea
+--------
 
-Every later version of the class must still convert the recorded fields. If a class no longer converts one of them, the
-missing conversion is called a *gap*. The node does not read a record that needs that conversion.
+A node finds out which fields each step converts, and records them in the store, in the type's *history*. Every later
+version of the class must still convert those fields. A missing conversion is called a *gap*, and the node does not read
+a record that needs it.
 
-A node does not require an upgrade step for every version, because a class's version number can go up without any
-conversion. For example, version 2 may only add a field with a default, so a state of version 1 needs no step. Unless
-the class sets ``strict_upgrades``, the node requires only those upgrade steps that the schema history records.
+To find the fields, the node *probes* the step: it calls the hook with placeholders instead of values, and watches which
+ones the hook uses (:mod:`.step_probe`). A node never runs the hook on sample values. Only the command ``orbit-net state
+check`` does.
 
-A class that sets ``strict_upgrades`` must have an upgrade step whenever its version number goes up. The setting is not
-retroactive, so a step that was optional in an earlier deployment stays optional.
+An example
+----------
 
-For example, version 2 stores euros instead of cents, and version 3 replaces each null by its default::
+Version 2 of a class stores euros instead of cents, and version 3 replaces each null by its default::
 
     if version == 1:
         data["balance"] = data["balance"] / 100
     if version == 2:
         data = {name: value for name, value in data.items() if value is not None}
 
-- A node starts with version 2 of the class. To learn which fields upgrade step 1 (from version 1 to 2) converts, it
-  calls the hook with placeholders instead of values. A placeholder reports its use by raising an exception that names
-  its field, as happens when the hook divides ``data["balance"]`` by 100. So the schema history records that step 1
-  converts ``balance``, which the history writes as ``state.balance``.
-- A node starts with version 3, and probes upgrade step 2, which drops the values that are None. The probe passes
-  placeholders, which are not None, so nothing is dropped. Upgrade step 2 is therefore recorded as converting nothing.
-  It still runs on every record of version 1 or 2.
-- A later release of the class drops upgrade step 1. The history lists a conversion of ``state.balance``, but the hook
-  no longer uses that field. Such a missing conversion is called a *gap*.
+1. A node starts with version 2, and probes step 1. The hook uses the placeholder for ``balance``, so the node records
+   that step 1 converts ``balance``.
+2. A node starts with version 3, and probes step 2. No placeholder is None, so the hook drops nothing, and the node
+   records no field for step 2. The step still runs on every old record.
+3. Suppose that a later release deletes step 1. The hook no longer uses ``balance``, so the node finds a gap. Records of
+   version 1 cannot be read until the step is back, or an operator accepts the gap. They are left unchanged, and newer
+   records stay readable.
+4. Suppose that a later release deletes step 2. No field was recorded for that step, so the loss goes unnoticed.
 
-  Because of the gap, reading a record of version 1 fails, and leaves the record unchanged. Such reads fail until the
-  upgrade step is back or an operator accepts the gap, but records of version 2 stay readable.
-- A later release of the class drops upgrade step 2. The history lists no field for that upgrade step, so the loss goes
-  unnoticed, and nothing fails.
+What a probe shows
+------------------
 
-A probe can fail to detect an upgrade step that exists, such as a step that only drops None values. So finding nothing
-does not always prove that there is no step. A probe therefore has three possible outcomes:
+As step 2 of the example shows, a probe can miss a step that exists. So a probe has three possible outcomes:
 
-- It *sees* an upgrade step if the hook uses a field.
-- It *rules out* an upgrade step if the hook returns the state without touching it.
+- It *sees* a step if the hook uses a field.
+- It *rules out* a step if the hook returns the state without touching it.
 - In any other case it is inconclusive.
 
-Version 0.4.0 of orbit_net records only a type's schemas in the store, and not its upgrade steps. For a type that 0.4.0
-has recorded, a node has to guess the upgrade steps: see :mod:`.guessed_steps`.
+Two changes do not count as conversions, because the class would make them without the hook. One is giving a new field
+its default value. The other is removing a stored field that the class no longer has.
 
-A node never runs the hook on sample values. Only the command ``orbit-net state check`` does.
+Which steps are required
+------------------------
+
+A new version does not always need a step. For example, version 2 may only add a field with a default. So by default, a
+node requires only the steps that the history records.
+
+A class that sets ``strict_upgrades`` must have an upgrade step whenever its version number goes up. The setting is not
+retroactive, so a step that was optional in an earlier deployment stays optional.
+
+orbit_net 0.4.0 records no steps in the history. For a type that was stored by that release, a node has to guess them:
+see :mod:`.guessed_steps`.
 """
 
 from __future__ import annotations

@@ -1,13 +1,12 @@
 """An actor's lock for transactions, and the decision which transaction runs, waits or aborts. No I/O.
 
-Deadlocks are prevented by a variant of wait-die. In plain wait-die, a transaction waits without a limit for a younger
-lock holder, and aborts immediately if the holder is older. In this variant, the transaction waits for a limited time in
-both cases, and aborts if it still lacks the lock:
+Deadlocks are prevented by a variant of wait-die, in which the older of two transactions wins. A transaction that finds
+the lock taken waits for a limited time, and aborts if it still lacks the lock:
 
-- If the holder is younger, the transaction waits for up to 1 s. The limit is needed because wait-die prevents only
-  those deadlocks that consist entirely of transactions. A deadlock may also involve an ordinary actor call, which runs
-  outside any transaction.
-- If the holder is older, the transaction waits only about 10 ms.
+- If the transaction is younger than the lock's holder, it waits only about 10 ms. In plain wait-die, it would abort
+  immediately.
+- If it is older than the holder, it waits for up to 1 s. In plain wait-die, it would wait without a limit. But a
+  deadlock can also involve an ordinary actor call, which never aborts, and only the limit ends such a deadlock.
 
 After an abort, the actor that started the transaction (its *root*) ends its turn. If the caller's deadline leaves
 enough time, the root then starts the transaction again. The new attempt keeps the start time of the first, so the

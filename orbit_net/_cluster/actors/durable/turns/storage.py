@@ -1,21 +1,22 @@
 """One activation's cached record, and its loads and commits.
 
-When an actor is activated, a commit of an earlier activation or of a transaction may still be on its way to the store.
-Such a late commit would make the cached record stale.
+An activation caches its actor's record, so that turns need not read the store. But a new activation cannot trust its
+cache yet. A commit of the previous activation, or of a transaction, may still be on its way to the store, and change
+the record after it was read.
 
-Until this activation first writes the record, a call runs only after a fresh read, so that it cannot miss an earlier
-change. That first write changes the record's version, so the store rejects late commits from then on.
+So a new activation reads the record again for each call, until it has written the record itself. That write changes the
+record's version, which makes the store reject any late commit. From then on the cache is *trusted*, and turns run
+without a read.
 
-A read is fresh for a call if it started after the call arrived. Suppose that calls 1 and 2 are queued when a read
-starts, and call 3 arrives during the read. Calls 1 and 2 share that read, which includes every commit that had finished
-before they were made. Call 3 needs another read.
+The cache stops being trusted whenever another writer may have changed the record. That happens, for example, when the
+outcome of a transaction is unknown.
 
-The cache becomes *trusted* once this activation has written the record, and turns then run without a read. That is safe
-because the write changes the record's version, so any late commit fails its version check. The trust ends when another
-writer may have changed the record, for example when the outcome of a transaction is unknown.
+Calls can share a read, if they all arrived before it started. Suppose that calls 1 and 2 are queued when a read starts,
+and call 3 arrives during the read. Calls 1 and 2 use that read. Call 3 needs another, because a commit may have
+finished just before call 3 was made.
 
-An activation could instead write the record as soon as it starts, just to make late commits fail. Rereading avoids that
-extra write: an actor that is only activated and read need not write anything.
+An activation could instead write the record as soon as it starts, just to make late commits fail. But then even an
+actor that is only read would cost a write.
 """
 
 from __future__ import annotations
