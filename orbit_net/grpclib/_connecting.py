@@ -21,9 +21,9 @@ runs the program's ``__connect__`` in two places:
 - **When the native channel needs a connection.** The channel gets it from a callback of the adapter, the *connector*.
   The connector returns the reserved connection, or runs ``__connect__`` if there is none.
 
-The connector also runs ``__connect__`` again if a waiting call has not approved the reserved connection. That happens
-if the call's own ``__connect__`` has failed to connect, or has returned an earlier connection. The call must not be
-sent on a connection that was never checked for it.
+A call must not be sent on a connection that was never checked for it. Suppose that ``__connect__`` fails to connect for
+call A, which keeps waiting, and then opens a connection for call B. That connection would carry A too. So in such a
+case the connector runs ``__connect__`` once more, although a connection is in reserve.
 
 An example
 ----------

@@ -13,7 +13,7 @@ So a descendant waits for the close, as an unrelated task would. If that causes 
 
 - Draining a server or an ``OrbitNode`` has its own timeout, and so does any close with a grace period. The deadlock
   ends at that timeout.
-- When it closes or drains an ``ActorServer`` or an ``ActorNode``, the descendant stops waiting after 30 s, and logs a
+- A descendant that closes or drains an ``ActorServer`` or an ``ActorNode`` stops waiting after 30 s, and logs a
   warning.
 - In all other cases, the descendant stops waiting after 10 s (``Caller.grace``), and logs the same warning.
 """

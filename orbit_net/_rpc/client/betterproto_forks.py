@@ -10,7 +10,8 @@ fails with :class:`ConfigurationError`.
 
 The search cannot find the task of another call by mistake:
 
-- A concurrent call has no such task, because the stub does not yield between creating its task and starting to iterate.
+- The stub does not yield between creating its task and starting to iterate. So no other call can create a task in
+  between.
 - An earlier call has left no such task behind, because the stub cancels its task when the iteration fails.
 
 The task is recognised by the name ``_send_messages``. If a fork has renamed that method, this module cannot detect the

@@ -30,7 +30,7 @@ may never end.
 :meth:`Call.exit_rule` infers the intent from what the program has done, and :meth:`Call.leave` does the waiting.
 
 The first matching row of the table applies. The first six rows apply only if the program has finished sending, for
-example with ``end=True``. There, "read" means that the program has read a reply since then.
+example with ``end=True``. Replies that the program read before it finished sending do not count as read.
 
 ======================================== ================== ======================================================
 When the block is left                   Rule               The exit

@@ -4,9 +4,10 @@ Other libraries' parsers do not count their work, so this module reports on thei
 
 - For the pure-Python parser of a known protobuf library, this module reports an estimate from the message's size. If
   the estimate is high, the parser may be run in another thread.
-- For any other parser, this module reports that the parser must stay in the event loop's thread. Such a parser may run
-  the program's own code, such as a ``__post_init__``. Or it may be written in C and hold the GIL, so that another
-  thread would not help.
+- For any other parser, this module reports that the parser must stay in the event loop's thread. The parser may run the
+  program's own code, or may be written in C and hold the GIL.
+- A betterproto class that overrides a hook, such as ``parse`` or ``__post_init__``, runs the program's own code too. So
+  its parser also stays in the event loop's thread.
 
 Nothing is reported for orbit_net's own parser, which counts its work itself.
 """

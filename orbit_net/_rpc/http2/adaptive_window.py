@@ -23,13 +23,13 @@ send the next PING, so the count never builds up.
 The estimated BDP is divided among the streams that have received data during a probe. It then controls the peer's
 credit in three ways:
 
-- **A window grows if it is what slows its stream down** (``_on_starved``). The sign is a reader that has consumed much
-  data, and is waiting for more. With the default window, that takes at least 64 KiB within one probe. A slow reader
-  always has unread data, so its window does not grow.
+- **A window grows when its reader runs out of data** (``_on_starved``). The stream must be busy too: with the default
+  window, it must have received 64 KiB during the current probe. A slow reader always has unread data, so its window
+  does not grow.
 - **A large message gets its credit in parts** (``_pace``). With all the credit at once, the peer would send the message
   in one burst. That burst would queue up at the slowest hop of the network, and delay other calls.
-- **New streams start with a larger window** after a bulk transfer (``end_transfer``). A SETTINGS frame raises the
-  initial window, which saves the next transfer a round trip.
+- **All streams get a larger window** after a bulk transfer (``end_transfer``). A SETTINGS frame raises the initial
+  window, which saves the next transfer a round trip.
 
 The last two apply only to a link whose round trip is at least 5 ms.
 
@@ -54,8 +54,9 @@ Limits on memory
 A reader may stop at any time, and we must then buffer as many bytes as its stream has credit for. To bound that memory,
 each connection has two limits:
 
-- The windows of all streams together may grow by at most 64 MiB (``_MAX_GRANTS``). One stream may take a quarter of
-  what the others have left. If they have taken 24 MiB, then 40 MiB are left, and the stream may take 10 MiB.
+- The windows of all streams together may grow by at most 64 MiB beyond the initial window (``_MAX_GRANTS``). One stream
+  may take a quarter of what the others have left. If they have taken 24 MiB, then 40 MiB are left, and the stream may
+  take 10 MiB.
 - A raised initial window is lowered again if too much data stays unread. Suppose that it was raised from 256 KiB to
   1 MiB. Each stopped reader can now hold an extra 768 KiB, its *surplus*. Once the surplus of all streams exceeds 8 MiB
   (``_MAX_SURPLUS``), the initial window returns to 256 KiB.

@@ -36,8 +36,8 @@ are ignored.
    A backlog may still be draining, so the check requires only that latency has halved, here to 0.4 s. If latency is
    still higher than that, the backend itself has become slow. The limit then ends, and the current latency is the new
    baseline.
-5. **Try again.** If a limit has helped a method before, the server does not give up after one failed check. When calls
-   have kept timing out for four times their timeout, it tries a limit again.
+5. **Try again.** If a limit has helped a method before, the server does not give up after one failed check. It tries a
+   limit again if calls keep failing for four timeouts, such as 4 s for a timeout of 1 s.
 
 Trying again is needed after the backend has hung. No limit helps during the hang, so the limit ends, and a long queue
 builds up at the backend. After the hang, that queue keeps all calls timing out. Their latency is high but no longer

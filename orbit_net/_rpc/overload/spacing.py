@@ -50,9 +50,9 @@ If the prediction is wrong, five safeguards limit the harm:
 - Spacing stops if the started calls do not compute after all, for example because their backend has hung. All waiting
   calls then start, after at most 0.25 s.
 
-The last safeguard works like a countdown, which starts at 0.25 s. Each computation adds twice its duration to the
-countdown, up to the initial 0.25 s. So the countdown runs out unless the method's calls keep the loop at least about
-half busy.
+The last safeguard works like a countdown, which starts at 0.25 s. When a call first computes after an await, twice the
+duration is added to the countdown, up to the initial 0.25 s. A computation of 20 ms thus pays for 40 ms of spacing, so
+spacing continues only while the calls keep the loop about half busy.
 """
 
 from __future__ import annotations

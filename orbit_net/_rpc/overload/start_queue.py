@@ -18,8 +18,8 @@ Only passes renew the allowance, never a timer. An idle loop runs its passes qui
 allowance while the loop has nothing to do. And calls still start if the clock is frozen, as in some tests.
 
 The allowance covers only the time up to a call's first await. If a method computes after an await, :mod:`.spacing` also
-starts its calls at intervals. Between two such starts, the queue skips that method's waiting calls, and lists the
-method as *booked*.
+starts its calls at intervals. Between two such starts, the queue skips that method's waiting calls, and starts other
+work instead.
 
 An example
 ----------

@@ -16,11 +16,12 @@ The idea
   of loop time for the first steps of all calls.
 - A later step counts as *computing* if it runs for more than 0.5 ms. The duration of the call's first computing step is
   reported to :mod:`.spacing`, which uses it as a sample of the method's cost.
-- The time that the computing steps spend waiting for the busy loop adds up to the call's ``lag``. If lag makes calls
-  miss their deadlines, the server limits how many calls run concurrently (:class:`RunningLimit`).
+- Before a computing step can run, the call may have to wait for the busy loop. The sum of those waits is the call's
+  ``lag``. If lag makes calls miss their deadlines, the server limits how many calls run concurrently
+  (:class:`RunningLimit`).
 
-Waits before shorter steps are not counted as lag. A handler that only polls has such steps, and it barely loads the
-loop, so limiting it would not help.
+A wait before a step of at most 0.5 ms does not count as lag. A handler with only such short steps, such as one that
+polls, barely loads the loop. Limiting its calls would not help.
 
 The start queue normally delays only the first step (``docs/internals/overload.md`` lists the exceptions). Later steps
 run when the event loop schedules them. Delaying later steps would change which of a handler's own timeouts fire, and

@@ -35,8 +35,8 @@ A task may be cancelled while it waits for a message to be decoded. The message'
 has decoded so far, and the next receive continues from there. If decoding started over each time, a program that polls
 with a short timeout would never get a large message.
 
-The program may also never receive again. Its half-decoded message would then stay at the front of its lane, and block
-the messages behind it. So the next message in the lane first finishes that decoding, and then starts its own.
+If the program never receives again, its half-decoded message must not block the messages that wait behind it. So the
+next task in the queue first finishes decoding that message, and then decodes its own.
 """
 
 from __future__ import annotations

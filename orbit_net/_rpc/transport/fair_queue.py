@@ -23,7 +23,8 @@ windows. The first piece opens a window, and what happens to a later piece depen
 - After the 10 ms but in a later pass, it opens a new window and runs.
 - After the 10 ms and still in the same pass, it waits.
 
-Other tasks may use up a window, and light input should not wait because of them. So there are two exceptions:
+A window ends after 10 ms even if unrelated tasks have used that time. Light input should not have to wait for that
+reason. So there are two exceptions:
 
 - Pieces of up to 512 bytes still run during the next 40 ms (``_GRACE``).
 - Any other piece may also run, however late it comes, up to a total of about 4 KiB per window (``_SPARE``).

@@ -40,9 +40,9 @@ that actor, in order. Each invocation has a :class:`Place` in that line::
 1. While earlier invocations still await their responses, a new invocation takes their route, even if the directory
    names another host by now. The old host forwards the new invocation behind the earlier ones. So a move adds a hop,
    but no waiting.
-2. If an invocation cannot be sent yet, it waits in the line, and so do all later ones. The oldest of them looks up the
-   route, and then sends the waiting invocations in order. It stops at the first one that is still backing off before a
-   retry.
+2. If an invocation cannot be sent yet, it waits in the line, and so do all later ones. The task that made the oldest
+   invocation looks up the route. That task then sends the waiting invocations in order, without an await between them.
+   It stops at the first invocation that is still backing off before a retry.
 3. A rejected invocation returns to its original position in the line. Before the caller retries it on a new route, the
    caller waits for the outstanding responses on the old route.
 
@@ -98,7 +98,7 @@ An invocation of a local actor is usually the only one in flight for that actor,
 time, it starts without a :class:`Line` or a :class:`Place`.
 
 Those two objects are created later if they turn out to be needed: when a second invocation of the actor starts, or when
-the first does not return a result. They then get the state that they would have had by that time.
+the first is rejected or fails. They are then set up as if they had existed from the start.
 
 Leaving a detour
 ----------------
@@ -133,8 +133,8 @@ ways:
 
 - A node learns that a peer has stopped without draining, for example when it sees that the peer's lease has ended. The
   node marks its invocations to that peer as overdue. It also stops forwarding other callers' invocations to that peer.
-- A forwarding node reports the failure. If that node still holds invocations for the failed peer, it rejects them with
-  a text that ends in ``UNDRAINED``. A caller that receives this text marks its other invocations of the actor as
+- A forwarding node reports the failure. It does so by rejecting the invocations that it has not forwarded yet, with a
+  text that ends in ``UNDRAINED``. On receiving this text, the caller marks its other invocations of the actor as
   overdue.
 - A client notices that its *gateway*, the node through which it sends, has gone silent. The first sign is a timed-out
   invocation or a failed periodic check. If the gateway then returns no result for 0.2 s, while another gateway does
@@ -168,7 +168,8 @@ These invocations may run out of order:
   then overtake them.
 
   The limit is needed because a response may never come: a node may have failed unnoticed, or the invocation may be a
-  long poll. An invocation that has already reached the actor's mailbox still keeps its place.
+  long poll that the caller does not know to be re-entrant. An invocation that has already reached the new host's
+  mailbox still keeps its place.
 """
 
 from __future__ import annotations

@@ -17,9 +17,8 @@ prevent a second activation:
 To learn which peers are stand-ins, a primary first queries all of them. Each peer reports whether it is a stand-in for
 any actor, and the primary stops querying those that are not. So a stable cluster soon sends no queries.
 
-A peer cannot become a stand-in unnoticed, because it must query the primary first (rule 2). That query makes the
-primary resume querying the peer. The primary also resumes querying all peers when the list of nodes or a node's status
-changes.
+A peer cannot become a stand-in unnoticed, because it must query the primary first (rule 2). From then on, the primary
+queries that peer again. The primary queries all peers again when the list of nodes or a node's status changes.
 
 A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed, or
 may only be partitioned. A node cannot distinguish the two, and presumes the peer dead after ``_TRIES`` queries have

@@ -32,11 +32,11 @@ it is still true.
 It stays true until the key is deleted, because a key is never overwritten. Nodes delete the key in two ways, and B
 knows of the deletion in both:
 
-1. B's lease ends, and etcd deletes the keys that are attached to it. B has stopped using the lease by then. It tracks
-   the expiry on its own clock with a safety margin (see ``Incarnation``), and also stops before it revokes the lease.
+1. B's lease ends, and etcd deletes the keys that are attached to it. B has stopped using the lease by then. B treats
+   the lease as ended a little before it can expire (see ``Incarnation``), and also before revoking it.
 2. B releases the actor, by deleting the key itself. B does not claim the actor again until etcd has confirmed the
-   deletion, and repeats the request if necessary. The confirmation raises B's floor, so B discards any read from before
-   the deletion::
+   deletion, and repeats the request if necessary. The confirmation has the revision of the deletion, so B then discards
+   any read from an earlier revision::
 
        B  releases the actor                 revision 42, which is now B's floor
        A  is assigned the actor, and runs it revision 43

@@ -13,9 +13,8 @@ stored keys:
 - A protected lease is recognized by its ID, which comes from a reserved range. So it is protected even before any key
   is attached to it.
 
-There is one exception, for the time in which the protection is turned on node by node. A node that has not been
-restarted yet still has a lease with an ordinary ID. Such a lease is recognized by a stored key after all: the node's
-registration, which is attached to the lease.
+One rule does use a stored key. While the protection is being turned on node by node, some nodes still have leases with
+ordinary IDs. So a lease is also protected if a node's registration key is attached to it.
 """
 
 from __future__ import annotations

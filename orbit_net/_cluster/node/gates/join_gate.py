@@ -15,8 +15,8 @@ These invocations are not rejected:
   so a rejection would not help them. The node therefore lets their invocations wait for the lookup.
 - An invocation that reaches a node which is shutting down and has revoked its lease. The node forwards it.
 
-A healthy node joins within 1 s of its start. So an invocation that arrives in that first second waits for the node to
-join. It is rejected only if the node has still not joined when the second ends.
+A healthy node joins within 1 s of its start. So an invocation that arrives in that first second normally waits for the
+node to join. If the node has still not joined when the second ends, it rejects the waiting invocations.
 
 This wait must leave the caller at least 1 s to retry on another node. So an invocation waits only if its deadline is at
 least 2 s after the node's start. With an earlier deadline, it is rejected immediately.

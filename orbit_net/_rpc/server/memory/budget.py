@@ -17,13 +17,14 @@ runs a *survey*, which visits all open calls and adds up the memory of their req
 The server is in one of three states:
 
 - *Free*: neither of the conditions below holds, and the budget has no effect.
-- *Crowded*: the requests hold more than the budget. Large messages now wait, and the server ends any call whose large
-  message has stopped arriving. The default budget has this effect only once the process uses half of its memory limit.
+- *Crowded*: the requests hold more than the budget. With the default budget, the process must also be using half of its
+  memory limit. Large messages now wait until they are admitted. The server also frees memory by ending calls whose
+  large messages have stopped arriving.
 - *Danger*: the process uses 90% of its memory limit, and the requests may be the cause. The server now ends calls,
   starting on the connection whose requests hold the most memory.
 
-The requests count as a possible cause of danger if, in the worst case, they hold more than the budget. If the program
-has configured a budget below the default, this test uses the default, so a small budget ends no more calls.
+The requests count as a possible cause of danger if the highest estimate of their memory exceeds the budget. It must
+exceed the default budget too, so configuring a smaller budget does not bring danger sooner.
 
 An example
 ----------
@@ -50,22 +51,21 @@ The server first considers the waiting messages that have fully arrived, and the
 each group, it starts with the connection whose requests hold the least memory. Any one of three rules admits a message:
 
 1. The message fits the budget, because memory was freed.
-2. The message's connection holds little: at most 1/32 of the budget. This rule keeps one greedy client from delaying
-   the others. It draws on a *reserve*, which adds half as much again to the budget, and applies until that reserve is
-   used up.
-3. No other admitted message is still on its way to its handler. So messages continue one at a time, even when the
-   budget is full. A message that is still arriving one second after its admission is ignored here, so a slow sender
-   cannot block the others.
+2. The other requests on the message's connection hold at most 1/32 of the budget. This rule keeps one greedy client
+   from delaying the others. It may exceed the budget by up to 50%, which is called the *reserve*.
+3. Every message that was admitted before has reached its handler. This rule admits one message at a time, even when the
+   budget is full. It waits at most one second for an earlier message that is still arriving, so a slow sender cannot
+   block the others.
 
 Rule 3 prevents a deadlock: if half-received messages fill the budget, no memory is freed until one of them is finished.
 
 There is normally no such deadlock if handlers hold the memory, because they free it when they finish. Admitting more
-messages would then only use more memory. So if handlers hold over half of the budget, rule 3 admits a message only in
-two cases:
+messages would then only use more memory. So if the handlers of other calls hold over half of the budget, rule 3 admits
+a message only in two cases:
 
-- The process has memory to spare: it uses less than 80% of its limit, and the program has configured no budget. Waiting
-  would be pointless then, and might never end, because the handler of an idle stream can hold its last request for
-  ever.
+- The process has memory to spare: it uses less than 80% of its limit, and the program has configured no budget. The
+  message should not wait then, because the handlers might never free their memory. For example, the handler of an idle
+  stream holds on to its last request.
 - The message is no larger than the previous message of its call. The handler drops that one when it gets the new one,
   so no more memory is needed.
 
@@ -93,11 +93,12 @@ A survey is expensive, because it visits every open call. So a server that is wi
 cheap check finds one of these signs:
 
 - The operating system reports that the process uses much of its memory limit.
-- The program has configured a budget, and the last survey's total plus the bytes received or decoded since then exceeds
-  it.
+- The requests may have outgrown a budget that the program has configured. To estimate their memory, the check adds the
+  newly received or decoded bytes to the last survey's total.
 
-For that check, readers and decoders count the bytes that they receive or decode. The check runs after every 64 KiB to
-16 MiB: the less memory is left, the more often. Apart from this count, a small message costs no bookkeeping.
+For that check, readers and decoders count the bytes that they receive or decode. With plenty of memory left, the check
+runs every 16 MiB. As memory gets short, that interval shrinks to 64 KiB. Apart from this count, a small message costs
+no bookkeeping.
 """
 
 from __future__ import annotations

@@ -3,16 +3,16 @@
 A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. A deleted actor still
 has a record in the store, which holds no state but may hold receipts.
 
-An actor drops its expired receipts only when it saves a new receipt of the same sort, such as another one with an
-idempotency key. A deleted actor may never be called again, so its last receipts would stay for ever.
+An actor drops expired receipts only when it adds a new one to the same table (:mod:`.receipts`). A deleted actor may
+never be called again, so its last receipts would stay for ever.
 
 To remove those receipts, the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record
 has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
 record for receipts (its :mod:`archive`), the node empties that too.
 
 The actor's main record stays in the store, and keeps the time of the newest removed receipt
-(:meth:`Receipts.without_results`). The actor needs that time to reject a very late retry. If the call was first sent
-before that time, it may already have been applied, and no receipt is left to show it.
+(:meth:`Receipts.without_results`). The actor needs that time to reject a very late retry. If the call was first sent at
+or before that time, it may already have been applied, and no receipt is left to show it.
 
 The nodes could avoid sweeps by adding each deleted actor to the store's index of due reminders. They do not, for three
 reasons:
@@ -26,8 +26,8 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- The actor does not use a cached record that a sweep may have changed. From one hour before its receipts expire, it
-  rereads the record for each call. The hour is a margin, in case the sweeping node's clock is ahead.
+- An active actor with deleted state stops using its cached record before a sweep can change that record. It does so one
+  hour before its receipts expire, in case the sweeping node's clock is ahead.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::

@@ -9,8 +9,9 @@ for the copy, its *archive*. The commit can then leave those receipts out of the
 A main record without its archived receipts has ``"format":2``, which means that a reader must load the archive too. The
 next save that is small enough puts all receipts back into the main record, with the usual ``"format":1``.
 
-Writing an archive is harmless if the commit never follows, because the archive only repeats receipts that the main
-record already has. To ensure that, the archive is written only if the main record is unchanged since it was read.
+Writing an archive is harmless if the commit never follows, because the archive holds all receipts that the actor has
+stored so far. A reader thus finds the same receipts before and after. To ensure that, the archive is written only if
+the main record is unchanged since it was read.
 """
 
 from __future__ import annotations

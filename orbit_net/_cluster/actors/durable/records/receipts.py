@@ -49,8 +49,8 @@ So whenever the actor applies a retry, it also notes the call in the table ``ret
 can keep its entries for 24 hours, against 2 minutes in ``slots``. The actor rejects a first attempt that it finds in
 ``retries``.
 
-A first attempt that is in neither table is rejected only if it is older than the horizons of both tables. Suppose that
-those are 10:00 for ``slots``, and 08:00 for ``retries``:
+A first attempt that is in neither table is rejected only if it was sent at or before the horizons of both tables.
+Suppose that those are 10:00 for ``slots``, and 08:00 for ``retries``:
 
 - The attempt was sent at 09:00. If a retry had been applied, ``retries`` would still list it. So the call is new, and
   the actor runs it.
@@ -64,9 +64,9 @@ A receipt in ``slots`` gets its time from the caller's clock, and one wrong cloc
 that it is 10:00, but one caller's clock shows 11:00. Dropping that caller's receipt would move the horizon to 11:00.
 For an hour, the actor would then reject every retry that has no receipt.
 
-So the actor stores that receipt with its own time, 10:00. It also records that this caller's clock is one hour ahead,
-which is the caller's *lead*. When the same caller retries a call, the actor subtracts the lead from the call's time
-before comparing it with the horizon.
+So the actor gives that receipt the time on the actor's own clock, 10:00. The actor also records that this caller's
+clock is one hour ahead, which is the caller's *lead*. When the same caller retries a call, the actor subtracts the lead
+from the call's time before comparing it with the horizon.
 """
 
 from __future__ import annotations

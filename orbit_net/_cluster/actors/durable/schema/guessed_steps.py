@@ -14,8 +14,8 @@ The idea
 --------
 
 Each recorded schema shows whether the class had a hook. Suppose that version 1 had none, and version 2 had one. The
-hook was probably added to convert version 1 to version 2, so that step probably exists. This is the only step that a
-node ever guesses (:func:`is_suggested`).
+hook was probably added to convert version 1 to version 2, so that step probably exists. A node guesses no other step
+from such a history, and guesses this one only if the schemas call for it (:func:`is_suggested`).
 
 A guess can be wrong, because a hook may convert nothing. So the node tests the guess with a *probe*: it calls the hook
 on a dummy state, and watches which fields the hook uses. If the hook uses none, the node normally discards the guess
@@ -37,8 +37,8 @@ from that release may list a step that never existed. Such an entry would make t
 
 A recorded step can be such a guess only if both of these hold:
 
-- It leads to the first version that had a hook, such as the step from 1 to 2 above.
-- The history also has a later version, such as 3. Release 0.5.0 guesses only when it runs such a version.
+- It converts to the first version that had a hook. If the hook was added in version 2, that is the step from 1 to 2.
+- The class has since moved on to a later version, such as 3. Until then, orbit_net 0.5.0 makes no guess.
 
 If both hold, the node probes the hook. If the probe finds no such step, the step was either never there or has been
 deleted. :func:`is_unfounded` decides which to assume, from the hook and from the differences between the schemas.

@@ -15,10 +15,12 @@ Each step has a list ``converts``, which names the fields that the step converts
 list is ``["state"]``, which stands for the whole state.
 
 orbit_net 0.5.0 also writes ``["state"]`` for a step that it has only guessed, and that may not exist. So a newer node
-checks each step with that list, and discards the wrong guesses (:mod:`.guessed_steps`).
+checks every step that is recorded in this way, and discards the wrong guesses (:mod:`.guessed_steps`).
 
 A step that passes this check gets the mark ``"certain":true``, and is not checked again. Release 0.5.0 drops the mark
-when it writes the record. A schema file needs no such mark, because a wrong guess fails the schema check before the
+when it writes the record.
+
+The mark exists only in the store. A schema file needs none, because a wrong guess fails the schema check before the
 file is written.
 """
 

@@ -45,7 +45,7 @@ Version 2 of a class stores euros instead of cents, and version 3 replaces each 
 What a probe shows
 ------------------
 
-As step 2 of the example shows, a probe can miss a step that exists. So a probe has three possible outcomes:
+A probe can miss a step that exists, such as one that only drops null values. So a probe has three possible outcomes:
 
 - It *sees* a step if the hook uses a field.
 - It *rules out* a step if the hook returns the state without touching it.

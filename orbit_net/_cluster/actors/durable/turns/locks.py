@@ -1,7 +1,7 @@
 """An actor's lock for transactions, and the decision which transaction runs, waits or aborts. No I/O.
 
-Deadlocks are prevented by a variant of wait-die, in which the older of two transactions wins. A transaction that finds
-the lock taken waits for a limited time, and aborts if it still lacks the lock:
+Deadlocks are prevented by a variant of wait-die. A transaction that finds the lock taken waits for a limited time, and
+aborts if it still lacks the lock. Older transactions may wait longer:
 
 - If the transaction is younger than the lock's holder, it waits only about 10 ms. In plain wait-die, it would abort
   immediately.
