@@ -17,7 +17,8 @@ If the program overrides none of these methods, the native channel opens its con
 runs the program's ``__connect__`` in two places:
 
 - **Before each call**, in an interceptor. As in grpclib, ``__connect__`` runs in the caller's context, and any
-  exception goes to the caller. If it opens a new connection, the adapter holds that connection in reserve.
+  exception goes to the caller. If ``__connect__`` opens a new connection, the adapter holds that connection in reserve
+  until the native channel needs one.
 - **When the native channel needs a connection.** The channel gets it from a callback of the adapter, the *connector*.
   The connector returns the reserved connection, or runs ``__connect__`` if there is none.
 

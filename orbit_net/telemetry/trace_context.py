@@ -4,8 +4,8 @@ The headers are those of an OpenTelemetry propagator: by default ``traceparent``
 Running a propagator adds about a third to a call's CPU time, so it is bypassed in two common cases:
 
 - Forwarding the ``traceparent`` of a trace that is not sampled.
-- Writing the ``traceparent`` of a span without ``tracestate``, if the context holds only that span (no baggage, for
-  example).
+- Writing a span's ``traceparent``, if the span has no ``tracestate`` and the context holds nothing else, such as
+  baggage.
 """
 
 from __future__ import annotations

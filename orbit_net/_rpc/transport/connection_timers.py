@@ -1,8 +1,8 @@
 """The timers of one connection: keepalive, idle time, maximum age, peer timeouts and shutdown.
 
-The timers that detect a dead or stalled peer count from the last progress, so they do not end a transfer that is slow
-but moving. Progress means that the peer has sent something, or that :class:`Delivery` has seen our own bytes advance
-towards the peer.
+Some timers detect a dead or stalled peer. They restart whenever there is progress, so they do not end a transfer that
+is slow but moving. Progress means that the peer has sent something, or that :class:`Delivery` has seen our own bytes
+advance towards the peer.
 
 Progress does not extend a connection's maximum age, or the grace period of a closing connection. When the grace period
 ends, the connection is closed even if a transfer is still making progress.

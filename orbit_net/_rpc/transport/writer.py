@@ -6,11 +6,11 @@ the writer task sends the rest.
 
 Frames are written inline in two cases:
 
-- The connection has at most two open streams, so there is little to batch, and writing inline saves waking the writer
-  task. Only the first write after each read is inline. So if a handler answers one request with many messages, the
-  writer task still batches all that follow the first write.
-- Half of the open streams have frames queued, and the writer task has not run yet. With 20 open streams, the peer can
-  thus work on 10 of them while the others prepare their frames. A write needs at least 2 ready streams, and 32 are
+- When the connection has at most two open streams. There is then little to batch, and writing inline saves waking the
+  writer task. After each read from the socket, only the first write is inline. So if a handler answers one request with
+  many messages, the writer task still batches all that follow the first write.
+- When half of the open streams have frames queued, and the writer task has not run yet. With 20 open streams, the peer
+  can thus work on 10 of them while the others prepare their frames. A write needs at least 2 ready streams, and 32 are
   always enough.
 """
 

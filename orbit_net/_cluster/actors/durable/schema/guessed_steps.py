@@ -38,7 +38,8 @@ from that release may list a step that never existed. Such an entry would make t
 A recorded step can be such a guess only if both of these hold:
 
 - It converts to the first version that had a hook. If the hook was added in version 2, that is the step from 1 to 2.
-- The class has since moved on to a later version, such as 3. Until then, orbit_net 0.5.0 makes no guess.
+- The history also has a later version of the class, such as 3. orbit_net 0.5.0 makes no guess while the class is still
+  at version 2.
 
 If both hold, the node probes the hook. If the probe finds no such step, the step was either never there or has been
 deleted. :func:`is_unfounded` decides which to assume, from the hook and from the differences between the schemas.
