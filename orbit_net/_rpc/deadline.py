@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.aio.steps import in_steps as in_steps
+from orbit_net._base.aio.steps import in_steps as in_steps  # its former import path, which must keep working
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -10,8 +10,8 @@ Frames are written inline in two cases:
   writer task. After each read from the socket, only the first write is inline. So if a handler answers one request with
   many messages, the writer task still batches all that follow the first write.
 - When half of the open streams have frames queued, and the writer task has not run yet. With 20 open streams, the peer
-  can thus work on 10 of them while the others prepare their frames. A write needs at least 2 ready streams, and 32 are
-  always enough.
+  can thus work on 10 of them while the others prepare their frames. This case needs at least 2 ready streams, and 32
+  are always enough.
 """
 
 from __future__ import annotations
