@@ -119,3 +119,14 @@ def repeatable(monkeypatch):
 def unpaced(monkeypatch):
     """Stop the pacer's clock, so that counts of calls and writes do not depend on the machine's speed."""
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", float)
+
+
+@pytest.fixture
+def exact_counts(monkeypatch, repeatable, unpaced):
+    """Make an async test call the same functions in each run, however fast or busy the machine is.
+
+    The order in which trio runs ready tasks decides how often a reader has to wait, so ``repeatable`` fixes it.
+    A channel checks for a process freeze every 50 ms of wall time, so the clocks of that check are stopped.
+    """
+    monkeypatch.setattr("orbit_net._rpc.transport.freeze.time", float)
+    monkeypatch.setattr("orbit_net._rpc.transport.freeze.monotonic", float)

@@ -1,6 +1,5 @@
 """Overhead of observers, measured in function calls."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -8,9 +7,10 @@ import pytest
 import orbit_net
 from orbit_net.observe import CallEnded, observe
 from orbit_net.telemetry import Metrics
+from support.function_calls import recorded_calls
 from support.memory import in_memory
 
-pytestmark = [pytest.mark.anyio, pytest.mark.cpython, pytest.mark.slow, pytest.mark.usefixtures("unpaced")]
+pytestmark = [pytest.mark.anyio, pytest.mark.cpython, pytest.mark.slow, pytest.mark.usefixtures("exact_counts")]
 
 ROUNDS = 40
 MODULES = {"call_stats.py", "meter.py"}
@@ -19,21 +19,12 @@ PACKAGE = str(Path(orbit_net.__file__).parent)
 
 async def called(stub):
     """Return the functions of ours that unary calls call, on both sides, by file."""
-    files = []
-
-    def note(frame, event, _):
-        if event == "call" and PACKAGE in frame.f_code.co_filename:
-            files.append(frame.f_code.co_filename)
-
     for _ in range(ROUNDS):
         await stub.unary(b"x")
-    sys.setprofile(note)
-    try:
+    with recorded_calls() as codes:
         for _ in range(ROUNDS):
             await stub.unary(b"x")
-    finally:
-        sys.setprofile(None)
-    return files
+    return [code.co_filename for code in codes if PACKAGE in code.co_filename]
 
 
 def of_observers(files):

@@ -1,7 +1,5 @@
 """Cost of an RPC in Python function calls and writes, which do not depend on machine load."""
 
-import sys
-
 import pytest
 from grpclib.const import Cardinality
 
@@ -9,22 +7,19 @@ from orbit_net.client import Channel
 from orbit_net.net import SocketStream
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
+from support.function_calls import recorded_calls
 from support.memory import in_memory
 from support.settle import assert_no_leaks, until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("unpaced")]
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("exact_counts")]
 
-ROUNDS = 40
+ROUNDS = 200
+"""On trio, the seed changes a measurement by up to about 150 function calls in all. This makes it under one per RPC."""
 MUCH = [(f"x-constant-{number}", f"value {number}") for number in range(50)]
 
 
 async def functions(stub, **options):
     """Return how many functions one unary call calls, on both sides, when others were made before."""
-    called = 0
-
-    def count(frame, event, argument):
-        nonlocal called
-        called += event == "call"
 
     async def make(first):
         for number in range(first, first + ROUNDS):
@@ -32,12 +27,9 @@ async def functions(stub, **options):
             await stub.unary(b"x", **given)
 
     await make(0)
-    sys.setprofile(count)
-    try:
+    with recorded_calls() as codes:
         await make(ROUNDS)
-    finally:
-        sys.setprofile(None)
-    return called / ROUNDS
+    return len(codes) / ROUNDS
 
 
 @pytest.mark.slow

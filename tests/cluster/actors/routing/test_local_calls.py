@@ -1,6 +1,5 @@
 """The shortcuts of a local call change nothing but its cost: each is compared with the plain path."""
 
-import sys
 from dataclasses import dataclass, fields
 from inspect import signature
 from pathlib import Path
@@ -22,6 +21,7 @@ from orbit_net.observe import InvocationEnded, InvocationStarted, SaveEnded, obs
 from orbit_net.telemetry import Metrics
 from orbit_net.testing import virtual_time
 from support.cluster import Ledger, cluster
+from support.function_calls import recorded_calls
 
 pytestmark = pytest.mark.anyio
 
@@ -176,23 +176,17 @@ def test_quickly_built_invocations_have_the_fields_of_constructed_ones():
 
 @pytest.mark.slow
 @pytest.mark.cpython
-@pytest.mark.usefixtures("unpaced")
+@pytest.mark.usefixtures("exact_counts")
 @pytest.mark.parametrize(("actor", "limit"), [(Plain, 96), (Durable, 214)])
 async def test_local_call_enters_few_of_our_frames(actor, limit):
-    frames, rounds = 0, 20
-
-    def note(frame, event, _):
-        nonlocal frames
-        frames += event == "call" and PACKAGE in frame.f_code.co_filename
-
+    rounds = 20
     with Metrics():
         async with node_of(actor) as ([node], _):
             proxy = node.actor(actor, 1)
             await proxy.work(0, 0.0, "returns")
-            sys.setprofile(note)
-            try:
+            with recorded_calls() as codes:
                 for number in range(rounds):
                     await proxy.work(number, 0.0, "returns")
-            finally:
-                sys.setprofile(None)
+    frames = sum(PACKAGE in code.co_filename for code in codes)
+    print(frames / rounds)
     assert frames / rounds < limit

@@ -4,7 +4,6 @@
 
 import dataclasses
 import math
-import sys
 from array import array
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from orbit_net._rpc.reading.slices import Attempt, Stopped
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from support.everything.google.protobuf import Duration, Timestamp
+from support.function_calls import recorded_calls
 
 pytestmark = pytest.mark.once
 
@@ -179,12 +179,8 @@ def counted_outcome(kept, page, data, blocks):
 
 def general_calls(row, decode):
     """Return how many rows the general decoder reads during ``decode()``."""
-    codes = []
-    sys.setprofile(lambda frame, event, _: event == "call" and codes.append(frame.f_code))
-    try:
+    with recorded_calls() as codes:
         decode()
-    finally:
-        sys.setprofile(None)
     return codes.count(compilation.decoder_of(row).__code__)
 
 
