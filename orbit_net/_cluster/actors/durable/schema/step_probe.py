@@ -14,11 +14,13 @@ The idea
 
 A *probe* calls the hook with a dict that has *placeholders* instead of values. The hook can copy and move a
 placeholder. Almost any other use, such as arithmetic or a comparison, raises an exception that ends the call and names
-the placeholder's field.
+the placeholder's field. Some uses, such as ``Decimal(value)`` or ``-value``, end the call with an ordinary error
+instead. The field is then unknown.
 
 If the hook returns normally, the probe compares the returned dict with the original, to find the changed fields. The
 dict also records which fields the hook looks up. That catches a test such as ``data["name"] is None``, which changes
-nothing and raises no exception.
+nothing and raises no exception. Such a lookup shows that the step exists. But only a class with ``strict_upgrades`` has
+the field recorded as converted (``Effect.needed``), so another class can lose that step unnoticed.
 
 The result of a probe is an :class:`Effect`. Its ``paths`` are the fields that the hook has used, and ``is_complete`` is
 whether the hook ran to its end. The table gives the effects of some *upgrade steps* (the hook's code for one version)
@@ -39,7 +41,8 @@ log record later. If the placeholder raised its exception there, it would disrup
 So a placeholder raises only during its own probe, and only in that probe's thread. Anywhere else it is *inert*: it acts
 as an empty mapping, and prints as the path of its field.
 
-The probe is a heuristic, and is not to be extended. A class that needs certainty sets ``strict_upgrades``.
+The probe is a heuristic, and is not to be extended. A class can set ``strict_upgrades`` to require a step for each
+new version.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ the hook changes every old record, because even the correct step leaves a balanc
 The idea
 --------
 
-A node finds out which fields each step converts, and records them in the store, in the type's *history*. Every later
-version of the class must still convert those fields. A missing conversion is called a *gap*, and the node does not read
-a record that needs it.
+A node finds out which fields each step converts, and records them in the store, in the type's *history*. If a later
+version of the class no longer converts one of those fields, the missing conversion is called a *gap*. The node does not
+read a record that needs it.
 
 To find the fields, the node *probes* the step: it calls the hook with placeholders instead of values, and watches which
 ones the hook uses (:mod:`.step_probe`). A node never runs the hook on sample values. Only the command ``orbit-net state
@@ -50,6 +50,10 @@ A probe can miss a step that exists, such as one that only drops null values. So
 - It *sees* a step if the hook uses a field.
 - It *rules out* a step if the hook returns the state without touching it.
 - In any other case it is inconclusive.
+
+A probe ends at the first field that the hook computes with, and the node then assumes that the rest of the step is
+intact. Suppose that a step divides both ``balance`` and ``limit``. Deleting both divisions is a gap. Deleting only one
+goes unnoticed, because the probe ends at the other, as it would if the two lines had only been swapped.
 
 Two changes do not count as conversions, because the class would make them without the hook. One is giving a new field
 its default value. The other is removing a stored field that the class no longer has.

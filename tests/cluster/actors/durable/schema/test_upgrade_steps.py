@@ -139,6 +139,27 @@ async def test_record_that_needs_no_conversion_is_read(deploy, releases):
     assert await balance(await deploy(*releases), releases[-1]) == 1250
 
 
+@pytest.mark.parametrize("options", [{}, STRICT], ids=["default", "strict"])
+async def test_step_that_loses_one_of_two_computations_is_taken_for_intact(actor_cluster, store, options):
+    """A documented limit: the probe ends at the remaining computation, as if the two had been swapped."""
+
+    def double_limit(data):
+        data["limit"] *= 2
+
+    def double_both(data):
+        double(data)
+        double_limit(data)
+
+    first = purse(balance=int, limit=int)
+    whole = purse(2, {1: double_both}, options, balance=int, limit=int)
+    part = purse(2, {1: double_limit}, options, balance=int, limit=int)
+    cluster = await actor_cluster(first, store=store)
+    await put(cluster, first, balance=1250, limit=100)
+    await cluster.restart(whole)
+    await cluster.restart(part)
+    assert await run(cluster.actor(part), lambda self: vars(self.state)) == {"balance": 1250, "limit": 200}
+
+
 async def test_node_gives_the_hook_no_made_up_value(deploy):
     def audit(data):
         seen.append(f"{data['balance']}")
