@@ -28,8 +28,11 @@ A handler runs in two nested scopes::
             await handler(call)
 
 When ``outer`` is cancelled, the handler gets a CancelledError at the first await that it has not shielded itself. As
-soon as that exception is scheduled, ``inner`` becomes a shield, so later awaits are not cancelled. If the cleanup takes
-too long, ``inner`` is cancelled too, and then every await fails.
+soon as that exception is scheduled, ``inner`` becomes a shield, so later awaits are not cancelled.
+
+A timer starts when ``outer`` is cancelled. If the handler is still running when the timer fires, ``inner`` is cancelled
+too, and then every await outside the handler's own shields fails. Time that the handler spends in a shield of its own
+counts as well, and so may leave no time for the cleanup.
 
 The shield has to go up at the right moment: after the CancelledError is on its way, and before the cleanup awaits. To
 catch that moment, :class:`Cancellation` wraps the handler's coroutine, and checks the scopes each time the handler
@@ -46,7 +49,7 @@ State     Meaning                                     ``_delivered`` ``_is_first
 pending   anyio cannot cancel the handler yet         false          true until it resumes off, see below
 requested anyio has called ``Task.cancel()``          true           true                  on
 delivered the handler has its exception; cleanup runs true           false                 on
-expired   the cleanup has taken too long              true           false                 irrelevant
+expired   the handler has outlasted the timer         true           false                 irrelevant
 ========= =========================================== ============== ===================== ================
 
 ``_delivered`` is true as soon as the CancelledError is certain to be raised. That is why it is already true in the
@@ -63,7 +66,7 @@ requested the task throws the CancelledError into the handler                   
 pending   the handler awaits outside its own shields, so we call ``Task.cancel()``  delivered
 pending   the handler awaits inside a shield or a cancelled scope of its own        pending
 pending   the task throws a CancelledError that anyio has raised for ``outer``      delivered
-any       the time allowed for the cleanup ends                                     expired
+any       the timer fires                                                           expired
 ========= ========================================================================= ==========
 
 An example
@@ -132,7 +135,8 @@ Running: TypeAlias = "tuple[Any, Steps]"
 class Cancellation:
     """The cancellation of one handler, which starts when this is created. It then stands in for the coroutine.
 
-    After ``seconds`` the ``inner`` scope is cancelled, and with it every await. ``expired()`` is called then.
+    After ``seconds`` the ``inner`` scope is cancelled, and with it every unshielded await. ``expired()`` is called
+    then.
     """
 
     __slots__ = ("_delivered", "_inner", "_is_first_step", "_native", "_outer", "_task", "_timer", "_work")

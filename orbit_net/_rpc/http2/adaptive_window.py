@@ -29,12 +29,14 @@ credit in three ways:
 - **A large message gets its credit in parts** (``_pace``). With all the credit at once, the peer would send the message
   in one burst. That burst would queue up at the slowest hop of the network, and delay other calls.
 - **All streams get a larger window** after a bulk transfer (``end_transfer``). A SETTINGS frame raises the initial
-  window, which saves the next transfer a round trip.
+  window, which saves the next transfer a round trip. This is skipped if any stream's reader is behind, with at least
+  half of the configured window unread.
 
 The last two apply only to a link whose round trip is at least 5 ms.
 
-A stream that has the link to itself gets twice the estimate (``ample``), since its excess data can delay no other call.
-Streams that share the link together get just enough to fill it (``tight``).
+A stream is *alone* if it is the connection's newest stream and no other is open. Once the link's rate is measured, such
+a stream gets twice the estimate (``ample``), since its excess data can delay no other call. Otherwise the streams
+together get just enough to fill the link (``tight``).
 
 An example
 ----------
@@ -43,10 +45,13 @@ A client reads a stream of small messages over a fast link with a long round tri
 default of 256 KiB.
 
 1. Once 32 KiB have arrived, the data counts as bulk data, and the client sends a PING.
-2. The client estimates the BDP from the bytes that arrive before the PING's acknowledgement.
-3. The reader consumes all 256 KiB and waits for more, so the window grows towards the estimate.
+2. The reader consumes all 256 KiB and waits for more, so the window grows towards the estimate. That is still a guess,
+   which assumes a link of 1 Gbit/s, so the window may grow too large.
+3. Each acknowledgement ends a probe, and the client corrects the estimate from the bytes that have arrived. If the
+   window now exceeds the stream's share, it shrinks.
 
-The reader of a second stream has stopped reading. It never waits for data, so its window stays at 256 KiB.
+The reader of a second stream has stopped reading. It never waits for data, so its window stays at 256 KiB during
+the transfer.
 
 Limits on memory
 ----------------

@@ -4,7 +4,10 @@ With less than the BDP in flight, the link idles. With more than the BDP in flig
 link's bottleneck, and delays every other call. A PING's acknowledgement waits in that queue too, so a longer round trip
 shows that too much is in flight.
 
-For example, suppose that the estimate is 600 kB, and the shortest round trip so far is 100 ms.
+The first estimate is a guess: the bytes that a link of 1 Gbit/s carries in one round trip, but at most 4 MiB.
+Measurements then lower or raise it.
+
+For example, suppose that the measured estimate is 600 kB, and the shortest round trip so far is 100 ms.
 
 1. A PING takes 100 ms, and 600 kB arrive meanwhile. There was no queue, so the link might have spare capacity. To find
    out, the estimate is roughly doubled, to 1.3 MB.

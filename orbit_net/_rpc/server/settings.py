@@ -95,8 +95,9 @@ class ServerSettings:
             ``stream_window`` or ``connection_window`` is given.
         hide_methods: Pass calls of unknown methods through the interceptors before they fail with UNIMPLEMENTED, so
             that an unauthenticated client cannot probe which methods exist.
-        cleanup_timeout: On asyncio, the time that a cancelled handler gets for awaits in its cleanup. After that it is
-            logged, and cancelled at every await. On trio, shield such awaits.
+        cleanup_timeout: On asyncio, the time that a cancelled handler gets for awaits in its cleanup, counted from
+            the cancellation of its call. After that it is logged, and cancelled at every unshielded await. On trio,
+            shield the awaits of a cleanup.
         cancellation: How a handler is cancelled on asyncio. "once": as by ``Task.cancel()``, so that its cleanup can
             await. "anyio": at every await outside a shield, as on trio. ``anyio.run_process`` needs that to kill its
             process.
