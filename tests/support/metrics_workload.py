@@ -34,6 +34,7 @@ from support.fleet import fleet
 from support.load import burst
 from support.raftmembers import CONFIG
 from support.raftmembers import running as raft
+from support.timeouts import HANG
 from support.txnet import account, bank, transfer
 from support.wallets import Purse
 
@@ -211,6 +212,21 @@ async def _transactions():
             await anyio.sleep(_PAUSE)
 
 
+async def _vote_in_doubt():
+    """Keep a vote in doubt, so that every scrape sees one: the other participant never answers."""
+
+    async def never_answer(stream, *_):
+        async with stream:
+            await anyio.sleep_forever()
+
+    async with bank("voter", "silent", hang=None) as nodes:
+        nodes.wires.serve("silent:1", never_answer)
+        while True:
+            await _attempt(
+                partial(transfer, timeout=HANG), nodes.nodes["voter"], account("voter"), account("silent"), 1
+            )
+
+
 async def _raft():
     config = replace(CONFIG, snapshot_threshold=10)
     async with raft(config=config) as members:
@@ -239,6 +255,7 @@ async def go_on():
             _state_store,
             _nodes,
             _transactions,
+            _vote_in_doubt,
             _raft,
         ):
             tasks.start_soon(part)

@@ -59,10 +59,10 @@ async def eventually(ask, *arguments):
 
 
 @contextmanager
-def prometheus(folder, port, targets, rules=()):
-    """Run one that scrapes ``targets`` each second and has the files ``rules``."""
+def prometheus(folder, port, targets, rules=(), *, interval="1s"):
+    """Run one that scrapes ``targets`` and has the files ``rules``. A scrape that outlasts ``interval`` fails."""
     config = {
-        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        "global": {"scrape_interval": interval, "evaluation_interval": "1s"},
         "scrape_configs": [{"job_name": "orbit_net", "static_configs": [{"targets": targets}]}],
         "rule_files": [str(rule) for rule in rules],
     }

@@ -39,8 +39,10 @@ async def test_real_prometheus_scrapes_and_queries_the_call_metrics(tmp_path):
 
 FOLDER = Path(__file__).parents[2] / "docs" / "deploy"
 ALERTS = FOLDER / "alerts.yml"
-NOTHING = {"Longest doubt", "Recoveries", "Tried again: transparent"}
+NOTHING = {"Recoveries", "Tried again: transparent"}
 """What does not happen there: nodes that are restarted, and streams that a server has not seen."""
+INTERVAL = "10s"
+"""Prometheus's default scrape timeout. The page shares its loop with the workload, and can take over a second."""
 
 
 def questions():
@@ -54,7 +56,7 @@ def queries():
     """Return the queries of all panels, with whatever may be chosen."""
     return {
         f"{panel['title']}: {target['legendFormat']}": re.sub(
-            r"\$\w+", ".*", target["expr"].replace("$__rate_interval", "10s")
+            r"\$\w+", ".*", target["expr"].replace("$__rate_interval", "1m")
         )
         for path in (FOLDER / "dashboards").glob("*.json")
         for panel in json.loads(path.read_text("utf-8"))["panels"]
@@ -69,7 +71,7 @@ async def test_every_dashboard_panel_and_alert_query_returns_data_from_prometheu
     left = queries() | questions()
     async with metrics_server("127.0.0.1:0") as page, anyio.create_task_group() as tasks:
         tasks.start_soon(go_on)
-        with prometheus(tmp_path, free_ports(1)[0], list(page.addresses), [ALERTS]) as server:
+        with prometheus(tmp_path, free_ports(1)[0], list(page.addresses), [ALERTS], interval=INTERVAL) as server:
             with anyio.move_on_after(HANG):
                 while any(not _is_empty(name) for name in left):
                     for name, query in list(left.items()):
