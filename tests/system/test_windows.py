@@ -22,6 +22,7 @@ from orbit_net._cluster.node.configuration.kinds import FilePath
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.files import CustomSyncFiles, full_sync
 from orbit_net._cluster.wal.record_log import RecordLog
+from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net._tools.cli.schema.requests import open_input
 from orbit_net.cli import main as command_line
 from orbit_net.client import Channel
@@ -33,7 +34,7 @@ from orbit_net.health import GrpcHealthService, HealthRegistry
 from orbit_net.net import SocketStream, TcpAddress, UnixAddress, connect, listen
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 from support.echo import Echo, EchoStub, RawCodec, running
-from support.platforms import WINDOWS
+from support.platforms import SPARE_SIGNAL, WINDOWS
 from support.programs import output_of
 from support.timeouts import HANG
 
@@ -184,6 +185,16 @@ def test_ctrl_c_and_ctrl_break_end_serve_and_restore_the_handler(anyio_backend_n
     before = signal.getsignal(number)
     anyio.run(main, backend=anyio_backend_name, backend_options=anyio_backend_options)
     assert signal.getsignal(number) == before
+
+
+@all_loops
+async def test_no_signal_is_lost_when_another_thread_delivers_it():
+    """That thread writes to the wakeup socket while the main thread runs the handler, which writes to it too."""
+    with SignalWatch([SPARE_SIGNAL]) as watch, anyio.fail_after(HANG):
+        for _ in range(200):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(anyio.to_thread.run_sync, signal.raise_signal, SPARE_SIGNAL)
+                assert await watch.wait() is SPARE_SIGNAL
 
 
 IMPORT_ALL = """

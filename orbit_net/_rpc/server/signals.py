@@ -6,11 +6,13 @@ import logging
 import signal
 import socket
 import threading
+from collections import deque
 from contextlib import closing, suppress
 from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import anyio
+import anyio.lowlevel
 
 from orbit_net._base.aio.backend import is_default_interrupt_handler, is_main_task
 from orbit_net._base.fork import call_in_child, close_in_child, reset_signal_in_child
@@ -157,8 +159,10 @@ def _default_signals() -> tuple[signal.Signals, ...]:
 _watches: Final[list[SignalWatch]] = []
 _before: Final[dict[signal.Signals, Any]] = {}
 """The handlers that were installed before the watches."""
-_FROM_HANDLER: Final = 0x80
-"""Marks a byte written by our Python handler, as opposed to one that the interpreter writes to the wakeup fd."""
+_MAX_REPEATS: Final = 2
+"""How many times one signal can be pending in a watch: once to drain, and once more to stop immediately."""
+_WAKEUP_READ: Final = 4_096
+"""Bytes that one read discards from the wakeup socket."""
 
 call_in_child(_watches.clear)
 call_in_child(_before.clear)
@@ -188,13 +192,20 @@ def _handler_of(number: signal.Signals) -> Any:
 
 
 class SignalWatch:
-    """Receives signals in a task. Unlike with anyio's receiver on asyncio, several may watch the same signal."""
+    """Receives signals in a task. Unlike with anyio's receiver on asyncio, several may watch the same signal.
+
+    The signal handler appends the signal to a queue, and then writes a byte to a socket to wake the event loop. The
+    byte carries no information, because that write can fail. The socket may also be the interpreter's wakeup fd, which
+    gets a byte for every signal that the program handles. So the socket may be full, or, under Wine, busy with the
+    interpreter's write from another thread. In both cases the other bytes wake the event loop.
+    """
 
     def __init__(self, signals: Collection[signal.Signals]) -> None:
         try:
             self.signals = frozenset(map(signal.Signals, signals))
         except (TypeError, ValueError):
             raise invalid_argument("signals", signals, "signals, such as signal.SIGTERM") from None
+        self._pending: deque[signal.Signals] = deque()
         self._received: signal.Signals | None = None
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
@@ -248,16 +259,17 @@ class SignalWatch:
                 timer.start()
 
     def on_signal(self, number: signal.Signals) -> None:
-        """Wake :meth:`wait`. Runs in a signal handler, where only a socket write can wake the event loop."""
-        if number in self.signals:
+        """Queue the signal for :meth:`wait`. Runs in a signal handler, where only a socket write can wake the loop."""
+        if number in self.signals and self._pending.count(number) < _MAX_REPEATS:
+            self._pending.append(number)
             with suppress(OSError):
-                self._writer.send(bytes([number | _FROM_HANDLER]))
+                self._writer.send(b"\0")
 
     async def wait(self) -> signal.Signals:
-        """Wait for the next signal."""
-        byte = 0
-        with closing(read_waiter(self._reader)) as reader:
-            while not byte & _FROM_HANDLER:  # skip wakeup-fd bytes: the Python handler runs next
-                [byte] = await reader.next(1)
-        self._received = signal.Signals(byte - _FROM_HANDLER)
+        """Wait for the next signal. Cancellation loses none."""
+        await anyio.lowlevel.checkpoint()
+        with closing(read_waiter(self._reader)) as wakeups:
+            while not self._pending:
+                await wakeups.next(_WAKEUP_READ)
+        self._received = self._pending.popleft()
         return self._received

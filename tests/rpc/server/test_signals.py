@@ -11,9 +11,11 @@ import pytest
 from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
+from orbit_net.server import Server
 from orbit_net.status import Status
 from support.echo import EchoStub, RawCodec
 from support.platforms import SPARE_SIGNAL
+from support.timeouts import HANG
 
 PROGRAM = """
 import os, signal, sys
@@ -218,6 +220,56 @@ async def test_wakeup_fd_stays_set_until_the_last_signal_watch_ends():
                 signal.raise_signal(SPARE_SIGNAL)
                 assert await second.wait() is SPARE_SIGNAL
     assert alarm() == before
+
+
+FLOOD = 20_000
+"""More signals than a Unix socket has room for one-byte messages: Linux takes about 300, and macOS 8,192."""
+
+
+@pytest.mark.anyio
+@pytest.mark.posix("needs two signals that nothing else handles")
+async def test_signal_is_received_after_a_flood_of_others_has_filled_the_wakeup_socket():
+    with SignalWatch([signal.SIGUSR1, signal.SIGUSR2]) as watch, anyio.fail_after(HANG):
+        for _ in range(FLOOD):
+            signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(signal.SIGUSR2)
+        received = [await watch.wait() for _ in range(3)]
+    assert received == [signal.SIGUSR1, signal.SIGUSR1, signal.SIGUSR2]
+
+
+@pytest.mark.anyio
+async def test_cancelled_wait_leaves_the_signal_for_the_next_wait():
+    with SignalWatch([SPARE_SIGNAL]) as watch, anyio.fail_after(HANG):
+        signal.raise_signal(SPARE_SIGNAL)
+        with anyio.CancelScope() as scope:
+            scope.cancel()
+            await watch.wait()
+        assert scope.cancelled_caught
+        assert await watch.wait() is SPARE_SIGNAL
+
+
+@pytest.mark.posix("needs a signal that nothing else handles, and SIGTERM")
+def test_sigterm_ends_serve_after_a_flood_of_signals_that_the_program_handles(anyio_backend):
+    """A profiler's timer sends such a flood while a handler blocks the event loop."""
+
+    class Status:
+        def started(self, _):
+            for _ in range(FLOOD):
+                signal.raise_signal(signal.SIGUSR1)
+            signal.raise_signal(signal.SIGTERM)
+
+    async def main():
+        async with Server([]) as server:
+            with anyio.move_on_after(HANG) as scope:
+                await server.serve("127.0.0.1:0", signals=[signal.SIGTERM], task_status=Status())
+        return scope.cancelled_caught
+
+    before = signal.signal(signal.SIGUSR1, lambda *_: None)
+    try:
+        timed_out = anyio.run(main, backend=anyio_backend)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert not timed_out
 
 
 @pytest.mark.slow
