@@ -54,6 +54,8 @@ async def stop_on_signals(
 ) -> None:
     """Wait for one of ``signals``, then drain ``server`` for up to ``grace`` seconds.
 
+    Further signals are ignored during the drain.
+
     Raises :class:`ConfigurationError` outside the main thread, the only one that receives signals. Not needed if the
     program's main task awaits :meth:`Server.serve`.
 
@@ -101,7 +103,7 @@ async def serve_until_stopped(
 
 
 async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: float) -> None:
-    """Drain on the first signal and close on the second. A third goes to the program's previous handler."""
+    """Drain on the first signal and close on the second. Once it has closed, signals go to the previous handler."""
     number = await watch.wait()
     _log.info("received %s: draining for up to %g s; a second signal stops the server immediately", number.name, grace)
     async with anyio.create_task_group() as tasks:
