@@ -18,6 +18,7 @@ from website.reference import pages, public
 
 from support.api_check import apply_exemptions, find_breaks, read_lines
 from support.api_surface import describe
+from support.releases import COMMITS
 
 HERE = Path(__file__).parent
 UNRELEASED = HERE / "api-unreleased.txt"
@@ -35,7 +36,7 @@ def write_lines(path, lines):
 
 
 def test_every_release_has_a_recorded_public_api_baseline():
-    releases = {f"api-{release}.txt" for release in ("18dab76", "3c412de", "0.2.0", "0.3.0", "0.4.0", "0.5.0")}
+    releases = {f"api-{release}.txt" for release in ("18dab76", "3c412de", *COMMITS)}
     assert releases <= {path.name for path in LISTS if read_lines(path)}
 
 

@@ -87,7 +87,7 @@ def item_with_every_field(messages):
     )
 
 
-@pytest.mark.parametrize("release", ["18dab76", "3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a"])
+@pytest.mark.parametrize("release", ["18dab76", "3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
 async def test_async_stub_and_reflection_generated_by_old_releases_still_work(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     async with Channel(address) as channel:
@@ -111,7 +111,7 @@ async def test_async_stub_and_reflection_generated_by_old_releases_still_work(pa
 
 
 # 18dab76 had no blocking stubs.
-@pytest.mark.parametrize("release", ["3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a"])
+@pytest.mark.parametrize("release", ["3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
 async def test_blocking_stub_generated_by_old_releases_still_works(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     two = [item(count=1), item(count=2)]

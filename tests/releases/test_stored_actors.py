@@ -42,7 +42,7 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture(params=["491ac745", "b30e306e", "8540d4d1", "1ac8a93a"])
+@pytest.fixture(params=["491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
 def data(request, tmp_path, monkeypatch):
     """A data set, an hour after it was written: its idempotency keys are valid, and some reminders are overdue."""
     folder = unpack(f"{request.param}-actors", tmp_path) / "state"

@@ -49,7 +49,7 @@ pytestmark = pytest.mark.anyio
 
 QUICK = RaftConfig(tick=0.002, heartbeat_interval=0.004, election_timeout=(0.01, 0.02))
 RESEND, ASK = TransactionConfig(resend_initial=0.01), ParticipantConfig(ask_initial=0.01)
-SAME_CONTENT = ["3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a"]
+SAME_CONTENT = ["3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"]
 """Releases whose data sets hold the same values."""
 OLD_IDS = [TransactionId(each.id, NODE, each.created_at) for each in IDS]
 
