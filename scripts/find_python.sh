@@ -5,6 +5,8 @@
 #   find_python.sh 3.13 | 3.14t | pypy from PATH or pyenv; otherwise installed into .tools, from conda-forge or Debian
 set -u
 
+SUPPORTED='sys.version_info >= (3, 11)'
+
 # Print the first of the programs that satisfies the Python expression $1, and exit. A pyenv shim may exist and still fail.
 try() {
     condition=$1
@@ -19,6 +21,18 @@ try_version() {
     try True "python$1" "$(pyenv root 2>/dev/null)/versions/$1".*/bin/python "$PWD/.tools/python$1/bin/python"
 }
 
+# Print what to install, given that none of the programs can create an environment.
+explain() {
+    for program in "$@"; do
+        version=$("$program" -c "import sys; assert sys.implementation.name == 'cpython' and $SUPPORTED
+print('%d.%d' % sys.version_info[:2])" 2>/dev/null) || continue
+        echo "$program cannot create a virtual environment: its module venv or ensurepip is missing."
+        echo "On Debian and Ubuntu, run: sudo apt install python$version-venv"
+        return
+    done
+    echo "Found no CPython 3.11 or newer. Install one, and put it on PATH or name it in MAIN_PYTHON."
+}
+
 # Install the conda-forge package $2 as .tools/python$1.
 install() {
     command -v micromamba >/dev/null || return
@@ -28,9 +42,13 @@ install() {
 
 case ${1:-} in
     main)
-        try 'sys.version_info >= (3, 11)' "${MAIN_PYTHON:-python3}" python3 python
+        try "$SUPPORTED" "${MAIN_PYTHON:-python3}"
+        if [ -n "${MAIN_PYTHON:-}" ]; then
+            echo "MAIN_PYTHON=$MAIN_PYTHON is ignored: it is not CPython 3.11 or newer with the venv module." >&2
+        fi
+        try "$SUPPORTED" python3 python
         for version in 3.11 3.12 3.13 3.14 3.15; do try_version $version; done
-        echo "found no CPython 3.11 or newer with the venv module" >&2
+        explain "${MAIN_PYTHON:-python3}" python3 python python3.11 python3.12 python3.13 python3.14 python3.15 >&2
         ;;
     optimized)
         optimized="'--enable-optimizations' in sysconfig.get_config_var('CONFIG_ARGS')"

@@ -13,6 +13,7 @@ case $3 in
     *) cp constraints.txt "$constraints" ;;
 esac
 cat tests/constraints.txt >>"$constraints"
+echo "# for $(pwd -P)" >>"$constraints" # the environment of a moved or copied checkout is built again
 
 if cmp -s "$constraints" "$venv/constraints.txt" && "$venv/bin/python" -c '' 2>/dev/null; then
     "$python" -m pip --python "$venv/bin/python" install -q --no-deps --force-reinstall "$wheel"

@@ -13,16 +13,31 @@ CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic c
 # Skips a check whose program is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
-.PHONY: node-tools go-programs
-
 # pip prefers compiled wheels, and only its download command can be restricted to pure ones.
-.venv/ready: constraints.txt
+DOWNLOAD_PURE := $(PIP) download -q --only-binary=:all: --platform=any --implementation=py --abi=none --no-deps -r constraints.txt
+# An environment has absolute paths to its checkout and its interpreter. So .venv/ready records the checkout's path,
+# and the other environments are rebuilt whenever .venv is.
+IF_STALE := $(shell [ "$$(pwd -P)" = "$$(cat .venv/ready 2> /dev/null)" ] && [ -x $(PURE)/python ] || echo stale-environment)
+
+.PHONY: stale-environment node-tools go-programs
+
+# The compiled tests hold their former paths too.
+stale-environment:
+	@if [ -e .venv/ready ]; then echo "Rebuilding .venv: it is from another folder, or its Python is gone."; fi
+	@find tests -name __pycache__ -prune -exec rm -rf {} +
+
+.venv/ready: constraints.txt $(IF_STALE)
 	@echo "Installing pure wheels into .venv (once; make clean removes it)."
-	python=$$(sh scripts/find_python.sh main) && "$$python" -m venv --clear .venv
-	$(PIP) download -q --only-binary=:all: --platform=any --implementation=py --abi=none --no-deps -r $< -d .venv/wheels
+	@python=$$(sh scripts/find_python.sh main) && "$$python" -m venv --clear .venv
+	$(DOWNLOAD_PURE) -d .venv/wheels
 	$(PIP) install -q --no-compile --no-index --no-deps .venv/wheels/*.whl
 	$(if $(filter Windows_NT,$(OS)),$(PIP) install -q $(PINS) $(WINDOWS_PACKAGES))
 	rm -r .venv/wheels
+	pwd -P > $@
+
+.tools/wheels/ready: .venv/ready
+	rm -rf $(@D)
+	$(DOWNLOAD_PURE) -d $(@D)
 	touch $@
 
 .venv-full/ready: .venv/ready tests/constraints.txt
@@ -51,10 +66,10 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	touch $@
 
 # Installed as by a user: with --find-links, pip prefers the stand-in wheel to grpcio. The sources contain test suites.
-.venv-sdks/ready: constraints.txt tests/constraints.txt | .venv/installed dist/wheel
+.venv-sdks/ready: constraints.txt tests/constraints.txt .venv/ready | .venv/installed dist/wheel
 	$(PURE)/python -m venv --clear --without-pip .venv-sdks
 	$(PURE)/orbit-net grpcio-wheel --out .venv-sdks/wheels
-	grep -hv '^grpcio==' $^ > .venv-sdks/pins
+	grep -hv '^grpcio==' $(filter %.txt,$^) > .venv-sdks/pins
 	$(PIP) --python .venv-sdks install -q --no-compile -c .venv-sdks/pins --find-links .venv-sdks/wheels --group sdks dist/*.whl
 	$(PIP) download -q --no-deps $(PINS) -d .venv-sdks/sources --no-binary aetcd,google-api-core aetcd google-api-core
 	touch $@
@@ -65,7 +80,7 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	$(PIP) --python .venv-sdks check
 	touch $@
 
-.venv-grpclib/ready: tests/grpclib_sdks/constraints.txt | .venv/ready
+.venv-grpclib/ready: tests/grpclib_sdks/constraints.txt .venv/ready
 	$(PURE)/python -m venv --clear --without-pip .venv-grpclib
 	$(PIP) --python .venv-grpclib install -q --no-compile --no-deps -r $<
 	touch $@
@@ -76,7 +91,7 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	$(PIP) --python .venv-grpclib check
 	touch $@
 
-.venv-web/ready: tests/web_clients/constraints.txt | .venv/ready
+.venv-web/ready: tests/web_clients/constraints.txt .venv/ready
 	$(PURE)/python -m venv --clear --without-pip .venv-web
 	$(PIP) --python .venv-web install -q --no-compile -r $<
 	touch $@
@@ -97,7 +112,7 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 # micromamba puts pip into lib, which Wine would confuse with Lib.
 $(WINDOWS)/ready: constraints.txt tests/constraints.txt pyproject.toml | .venv/ready
 	rm -rf $(WINDOWS)
-	CONDA_OVERRIDE_WIN=10 micromamba create -y -q -p $(abspath $(WINDOWS))/python --platform win-64 \
+	CONDA_OVERRIDE_WIN=10 micromamba create -y -q -p "$$PWD/$(WINDOWS)/python" --platform win-64 \
 		--override-channels -c conda-forge python=3.12
 	rm -rf $(WINDOWS)/python/lib
 	$(PIP) install -q --no-compile --no-deps --only-binary=:all: --platform=win_amd64 --python-version=3.12 \
