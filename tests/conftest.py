@@ -5,17 +5,23 @@ a failure. The library's jitter is seeded too; ``TEST_ORBIT_NET_SEED`` changes t
 """
 
 import gc
+import os
 import sys
+import tempfile
+from inspect import isfunction
 from math import frexp
+from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import settings
+from hypothesis import is_hypothesis_test, seed, settings
 
 from support.platforms import WINDOWS, WINE
 from support.seeding import SEED, seed_randomness
 
 CPYTHON = sys.implementation.name == "cpython"
+MAX_SOCKET_FOLDER = 80
+"""The longest path, in bytes, that leaves room for the name of a socket."""
 
 collect_ignore = ["grpcio_sdks", "grpclib_sdks", "web_clients"]  # each needs its own environment and network namespace
 pytest_plugins = ["support.skips", "support.tiers"]
@@ -83,9 +89,11 @@ def _freeze_survivors():
 
 @pytest.fixture(autouse=True)
 def seeded_randomness(request):
-    """Seed the library's random generators from the run's seed and the test's name."""
+    """Seed the library's random generators and Hypothesis from the test's name, so that its file can move."""
+    if isfunction(request.function) and is_hypothesis_test(request.function) and settings.default.derandomize:
+        seed(request.node.name)(request.function)  # its own seed for a test with parameters includes the path
     with pytest.MonkeyPatch.context() as monkeypatch:
-        seed_randomness(monkeypatch, request.node.nodeid)
+        seed_randomness(monkeypatch, request.node.name)
         yield
 
 
@@ -101,6 +109,16 @@ def site(tmp_path_factory):
     from support.certificates import Site
 
     return Site(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture
+def socket_folder():
+    """A folder for Unix sockets. Their paths have at most 103 bytes on macOS, which ``tmp_path`` can exceed."""
+    parent = "/tmp" if not WINDOWS and os.access("/tmp", os.W_OK) else None
+    with tempfile.TemporaryDirectory(dir=parent) as folder:
+        if len(os.fsencode(folder)) > MAX_SOCKET_FOLDER:
+            pytest.skip("needs /tmp, or a TMPDIR that is short enough for Unix sockets")
+        yield Path(folder)
 
 
 @pytest.fixture

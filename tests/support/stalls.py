@@ -107,7 +107,7 @@ def pytest_runtest_protocol(item, nextitem):
     clocks.begin(())
     began = clocks.real()
     reports = runtestprotocol(item, nextitem=nextitem, log=False)
-    random = Random(item.config.getoption("stall_seed") + item.nodeid)
+    random = Random(item.config.getoption("stall_seed") + item.name)
     took = clocks.real() - began
     for stalls in plans(clocks.exposed, took, random) + plans(range(1, clocks.turns + 1), took, random):
         if not all(report.passed for report in reports):

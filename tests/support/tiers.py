@@ -82,7 +82,7 @@ def pytest_collection_modifyitems(config, items):
     _select_tier(config, items)  # before -m and -k, which must not change the tiers
     yield
     pattern, chosen = config.getoption("one_loop"), {}
-    for item in sorted(items, key=lambda item: _shuffled(item.nodeid)):
+    for item in sorted(items, key=lambda item: _shuffled(item.name)):
         slow = item.get_closest_marker("slow")
         is_shared = pattern and slow and not slow.kwargs.get("all_loops") and re.search(pattern, item.nodeid)
         chosen.setdefault((item.nodeid.partition("[")[0], *_values(item, loops=False)) if is_shared else item, item)
@@ -129,7 +129,7 @@ def _limit(case):
 def _sample(cases):
     """Yield each case of one test that adds something to those before it, in a shuffled order."""
     all_loops, seen = _is_in(cases[0].path, ALL_LOOPS + NETWORK_LAYER), set()
-    for case in sorted(cases, key=lambda case: _shuffled(case.nodeid)):
+    for case in sorted(cases, key=lambda case: _shuffled(case.name)):
         values = _values(case, loops=all_loops)
         features = set(values) if len(cases) > SAMPLE_ABOVE else {tuple(values)}
         if not features <= seen:

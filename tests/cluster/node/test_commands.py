@@ -285,9 +285,9 @@ def test_config_check_reports_missing_or_invalid_certificate_files(tmp_path, cap
 
 
 @pytest.fixture
-def notices(tmp_path, monkeypatch):
+def notices(socket_folder, monkeypatch):
     """A socket such as systemd's, of which processes are told; gives what returns the next notice."""
-    path = tmp_path / "notify"
+    path = socket_folder / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as line:
         line.bind(str(path))
         line.settimeout(HANG)

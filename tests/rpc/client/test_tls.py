@@ -88,8 +88,8 @@ async def test_all_call_types_work_over_tls_1_2_and_1_3(version, site):
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:0", "localhost:0", pytest.param("unix:{}/socket", marks=pytest.mark.posix("Unix sockets"))]
 )
-async def test_tls_works_on_ip_host_name_and_unix_socket_addresses(address, site, tmp_path):
-    async with secured(site.for_server(), site.for_client(), address=address.format(tmp_path)) as (_, _, stub):
+async def test_tls_works_on_ip_host_name_and_unix_socket_addresses(address, site, socket_folder):
+    async with secured(site.for_server(), site.for_client(), address=address.format(socket_folder)) as (_, _, stub):
         assert await stub.unary(b"x") == b"x"
 
 

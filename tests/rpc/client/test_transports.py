@@ -24,7 +24,7 @@ class Introspective(Echo):
 
 
 @asynccontextmanager
-async def over(kind, tmp_path):
+async def over(kind, socket_folder):
     """Give ``(server, channel, stub)`` over one kind of transport."""
     if kind == "memory":
         async with in_memory(Introspective()) as everything:
@@ -34,8 +34,8 @@ async def over(kind, tmp_path):
         "tcp": "127.0.0.1:0",
         "name": "localhost:0",
         "ipv6": "[::1]:0",
-        "unix": f"unix:{tmp_path}/node.sock",
-        "abstract": f"unix-abstract:{tmp_path}",
+        "unix": f"unix:{socket_folder}/node.sock",
+        "abstract": f"unix-abstract:{socket_folder}",
     }
     async with Server([Introspective()], codec=RawCodec()) as server:
         targets = await server.listen(addresses[kind])
@@ -99,16 +99,16 @@ async def test_message_larger_than_the_windows_round_trips_over_every_transport(
 
 
 @pytest.mark.posix("Unix sockets")
-async def test_server_serves_tcp_and_unix_addresses_together(tmp_path):
+async def test_server_serves_tcp_and_unix_addresses_together(socket_folder):
     async with Server([Echo()], codec=RawCodec()) as server:
-        targets = [*(await server.listen("127.0.0.1:0")), *(await server.listen(f"unix:{tmp_path}/s"))]
+        targets = [*(await server.listen("127.0.0.1:0")), *(await server.listen(f"unix:{socket_folder}/s"))]
         for target in targets:
             async with Channel(target, codec=RawCodec()) as channel:
                 assert await EchoStub(channel).unary(target.encode()) == target.encode()
 
 
-async def test_call_to_a_closed_port_is_unavailable_with_address_and_os_error(tmp_path):
-    for target in (f"unix:{tmp_path}/none", "127.0.0.1:1"):
+async def test_call_to_a_closed_port_is_unavailable_with_address_and_os_error(socket_folder):
+    for target in (f"unix:{socket_folder}/none", "127.0.0.1:1"):
         async with Channel(target, codec=RawCodec()) as channel:
             with pytest.raises(
                 RpcError,

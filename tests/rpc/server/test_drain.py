@@ -187,10 +187,10 @@ async def told(client):
 @pytest.mark.parametrize("way", ["drain", "close"])
 @pytest.mark.parametrize("family", ["tcp", pytest.param("unix", marks=pytest.mark.posix("Unix sockets"))])
 @pytest.mark.windows
-async def test_connections_in_the_listen_backlog_get_goaway_on_shutdown(family, way, tmp_path):
+async def test_connections_in_the_listen_backlog_get_goaway_on_shutdown(family, way, socket_folder):
     with anyio.fail_after(HANG), ExitStack() as stack:
         async with Server([Echo()], codec=RawCodec()) as server:
-            [target] = await server.listen("127.0.0.1:0" if family == "tcp" else f"unix:{tmp_path}/s")
+            [target] = await server.listen("127.0.0.1:0" if family == "tcp" else f"unix:{socket_folder}/s")
             await until(lambda: True)
             clients = [connect(stack, target) for _ in range(BURST)]
             seen = []

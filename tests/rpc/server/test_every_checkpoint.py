@@ -41,10 +41,10 @@ async def test_server_can_listen_again_after_a_cancelled_listen():
 
 
 @pytest.mark.slow
-async def test_server_stays_usable_after_a_cancelled_serve(tmp_path):
+async def test_server_stays_usable_after_a_cancelled_serve(socket_folder):
     async def one(knife):
         async with Server([Echo()], codec=RawCodec()) as server:
-            await knife(server.serve, f"unix:{tmp_path}/s")
+            await knife(server.serve, f"unix:{socket_folder}/s")
             [target] = await server.listen("127.0.0.1:0")
             await check(target)
 

@@ -93,7 +93,7 @@ anyio.run(main, backend=sys.argv[1])
     assert output_of(HEAD + program, anyio_backend) == ["True"]
 
 
-def test_forked_child_that_closes_a_listener_leaves_the_socket_file(tmp_path):
+def test_forked_child_that_closes_a_listener_leaves_the_socket_file(socket_folder):
     program = """
 from orbit_net.net import listen, parse_address
 
@@ -107,7 +107,7 @@ async def main():
 
 anyio.run(main)
 """
-    assert output_of(HEAD + program, str(tmp_path / "s")) == ["0", "True"]
+    assert output_of(HEAD + program, str(socket_folder / "s")) == ["0", "True"]
 
 
 def test_forked_child_does_not_keep_a_data_directory_locked(tmp_path):

@@ -86,12 +86,12 @@ async def test_listen_rejects_and_quotes_an_invalid_address(address):
         assert repr(address) in str(raised.value)
 
 
-async def test_listen_raises_configuration_error_if_binding_fails(tmp_path):
-    plain = tmp_path / "file"
+async def test_listen_raises_configuration_error_if_binding_fails(socket_folder):
+    plain = socket_folder / "file"
     plain.write_text("not a socket")
     async with Server([Echo()]) as server:
         [used] = await server.listen("127.0.0.1:0")
-        for address in (used, "192.0.2.1:0", f"unix:{plain}", f"unix:{tmp_path}/none/s"):
+        for address in (used, "192.0.2.1:0", f"unix:{plain}", f"unix:{socket_folder}/none/s"):
             with pytest.raises(ConfigurationError, match=re.escape(f"cannot listen on {address}: ")):
                 await server.listen(address)
         assert plain.read_text() == "not a socket"

@@ -91,10 +91,10 @@ async def test_each_thread_calls_the_factory_in_turn_and_cancellation_ends_them_
     await until_nobody_listens(target)
 
 
-async def test_threads_serve_a_unix_socket_and_remove_its_file(tmp_path):
-    async with serving(address=f"unix:{tmp_path}/s") as target:
+async def test_threads_serve_a_unix_socket_and_remove_its_file(socket_folder):
+    async with serving(address=f"unix:{socket_folder}/s") as target:
         assert await ask(target) in {thread.native_id for thread in server_threads()}
-    assert not (tmp_path / "s").exists()
+    assert not (socket_folder / "s").exists()
 
 
 async def test_sigterm_lets_the_calls_of_all_threads_finish(anyio_backend):

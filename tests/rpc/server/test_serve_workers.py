@@ -162,9 +162,9 @@ def test_sighup_replaces_all_workers_without_losing_a_call(anyio_backend):
 
 
 @pytest.mark.stress
-def test_old_workers_keep_serving_if_a_replacement_fails_to_start(anyio_backend, tmp_path):
+def test_old_workers_keep_serving_if_a_replacement_fails_to_start(anyio_backend, socket_folder):
     """A renewal that would end badly ends at its first process: the others go on. So do they at a Unix socket."""
-    broken, address = tmp_path / "broken", f"unix:{tmp_path}/s"
+    broken, address = socket_folder / "broken", f"unix:{socket_folder}/s"
     with program(anyio_backend, broken=broken, address=address) as (process, target):
 
         async def main():
@@ -179,7 +179,7 @@ def test_old_workers_keep_serving_if_a_replacement_fails_to_start(anyio_backend,
         anyio.run(main, backend=anyio_backend)
         process.send_signal(signal.SIGTERM)
         assert ended(process)[:2] == (0, "end")
-        assert not (tmp_path / "s").exists()
+        assert not (socket_folder / "s").exists()
 
 
 def _until_refused(process):
@@ -226,9 +226,9 @@ async def test_cancelling_serve_workers_leaves_no_process():
 @pytest.mark.anyio
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: other systems give no timeout to an accept")
 @pytest.mark.parametrize("path", ["", "s"])
-async def test_shared_listener_accept_never_blocks(tmp_path, path):
+async def test_shared_listener_accept_never_blocks(socket_folder, path):
     """Though a process that was given the socket has made it blocking, for all of them."""
-    address = UnixAddress(f"{tmp_path}/{path}") if path else TcpAddress("127.0.0.1", 0)
+    address = UnixAddress(f"{socket_folder}/{path}") if path else TcpAddress("127.0.0.1", 0)
     shared = await SharedAddress.open(address, processes=2, backlog=1)
     for sockets in shared.processes:
         [raw] = sockets.own

@@ -43,10 +43,10 @@ async def test_only_servers_with_reuse_port_share_a_port():
             await third.listen(target)
 
 
-async def test_reuse_port_is_rejected_for_unix_sockets_and_unsupported_systems(monkeypatch, tmp_path):
+async def test_reuse_port_is_rejected_for_unix_sockets_and_unsupported_systems(monkeypatch, socket_folder):
     async with Server([]) as server:
         with pytest.raises(ConfigurationError, match=r"Unix socket.*no port"):
-            await server.listen(f"unix:{tmp_path}/s", reuse_port=True)
+            await server.listen(f"unix:{socket_folder}/s", reuse_port=True)
         monkeypatch.delattr(socket, "SO_REUSEPORT", raising=False)
         with pytest.raises(ConfigurationError, match="this system cannot share ports"):
             await server.listen("127.0.0.1:0", reuse_port=True)

@@ -49,11 +49,11 @@ def test_blocking_call_during_interpreter_exit_succeeds(name):
 
 
 @pytest.mark.posix("Unix sockets")
-def test_blocking_server_serves_during_atexit_hooks_and_closes_after_them(tmp_path):
+def test_blocking_server_serves_during_atexit_hooks_and_closes_after_them(socket_folder):
     if sys.implementation.name != "cpython":
         pytest.skip("not applicable: only CPython lets the loop end after the last hook")
     server = (
         "from support.echo import Echo\nserver = sync.Server([Echo()], codec=RawCodec())\nserver.listen(sys.argv[1])"
     )
-    assert output_of(IMPORTS + HOOK + CLIENT + server, f"unix:{tmp_path}/s") == ["late"]
-    assert list(tmp_path.iterdir()) == []
+    assert output_of(IMPORTS + HOOK + CLIENT + server, f"unix:{socket_folder}/s") == ["late"]
+    assert list(socket_folder.iterdir()) == []

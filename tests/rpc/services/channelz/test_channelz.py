@@ -199,9 +199,9 @@ async def test_channelz_sockets_report_addresses_and_counters_on_both_sides(watc
 
 
 @pytest.mark.posix("Unix sockets")
-async def test_channelz_lists_a_listen_socket_per_server_address(watched, tmp_path):
+async def test_channelz_lists_a_listen_socket_per_server_address(watched, socket_folder):
     server, target = await watched.server()
-    path = str(tmp_path / "socket")
+    path = str(socket_folder / "socket")
     await server.listen(f"unix:{path}")
     told = await watched.told_server()
     assert told.ref.name == f"{target}, unix:{path}"

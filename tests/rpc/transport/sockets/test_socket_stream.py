@@ -236,8 +236,8 @@ async def test_socket_stream_has_the_attributes_of_an_anyio_stream(host):
 
 
 @pytest.mark.posix("Unix sockets")
-async def test_unix_socket_stream_exposes_its_path(tmp_path):
-    path = str(tmp_path / "socket")
+async def test_unix_socket_stream_exposes_its_path(socket_folder):
+    path = str(socket_folder / "socket")
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(path)
         server.listen(0)
@@ -247,9 +247,9 @@ async def test_unix_socket_stream_exposes_its_path(tmp_path):
 
 
 @pytest.mark.posix("Unix sockets")
-async def test_connecting_to_a_unix_socket_waits_while_its_backlog_is_full(tmp_path):
+async def test_connecting_to_a_unix_socket_waits_while_its_backlog_is_full(socket_folder):
     """The system refuses at once what TCP would have queued; somebody who accepts makes room."""
-    path = str(tmp_path / "socket")
+    path = str(socket_folder / "socket")
     with socket.socket(socket.AF_UNIX) as server, anyio.fail_after(HANG):
         server.bind(path)
         server.listen(0)

@@ -47,13 +47,13 @@ def left_behind(path):
         dead.listen()
 
 
-async def test_listen_rejects_a_unix_path_in_use_under_any_spelling(tmp_path):
-    path = tmp_path / "s"
-    (tmp_path / "link").symlink_to(path)
+async def test_listen_rejects_a_unix_path_in_use_under_any_spelling(socket_folder):
+    path = socket_folder / "s"
+    (socket_folder / "link").symlink_to(path)
     async with Server([Echo()], codec=RawCodec()) as first, Server([Echo()], codec=RawCodec()) as second:
         await first.listen(f"unix:{path}")
         inode = path.stat().st_ino
-        for address in (f"unix:{path}", f"unix://{path}", f"unix:{tmp_path}/./s", f"unix:{tmp_path}/link"):
+        for address in (f"unix:{path}", f"unix://{path}", f"unix:{socket_folder}/./s", f"unix:{socket_folder}/link"):
             for server in (first, second):
                 with pytest.raises(ConfigurationError, match="in use: a server listens there"):
                     await server.listen(address)
@@ -62,8 +62,8 @@ async def test_listen_rejects_a_unix_path_in_use_under_any_spelling(tmp_path):
         assert second.addresses == ()
 
 
-async def test_listen_rejects_a_unix_path_whose_listener_has_a_full_backlog(tmp_path):
-    path = tmp_path / "s"
+async def test_listen_rejects_a_unix_path_whose_listener_has_a_full_backlog(socket_folder):
+    path = socket_folder / "s"
     with closing(socket.socket(socket.AF_UNIX)) as busy:
         busy.bind(str(path))
         busy.listen(0)
@@ -82,8 +82,8 @@ async def test_listen_rejects_a_unix_path_whose_listener_has_a_full_backlog(tmp_
 
 
 @pytest.mark.slow
-async def test_socket_file_of_a_killed_server_is_replaced(tmp_path):
-    path = tmp_path / "s"
+async def test_socket_file_of_a_killed_server_is_replaced(socket_folder):
+    path = socket_folder / "s"
     child = subprocess.Popen(
         [sys.executable, "-c", CHILD.format(address=f"unix:{path}")],
         stdout=subprocess.PIPE,
@@ -103,8 +103,8 @@ async def test_socket_file_of_a_killed_server_is_replaced(tmp_path):
 
 
 @pytest.mark.parametrize("end", ["block", "close", "drain", "cancel"])
-async def test_server_removes_its_socket_file_however_it_stops(tmp_path, end):
-    path = tmp_path / "s"
+async def test_server_removes_its_socket_file_however_it_stops(socket_folder, end):
+    path = socket_folder / "s"
     for _ in range(2):
         left_behind(path)
         with anyio.CancelScope() as scope:
@@ -121,8 +121,8 @@ async def test_server_removes_its_socket_file_however_it_stops(tmp_path, end):
         assert not path.exists()
 
 
-async def test_server_does_not_remove_a_file_that_replaced_its_socket(tmp_path):
-    path = tmp_path / "s"
+async def test_server_does_not_remove_a_file_that_replaced_its_socket(socket_folder):
+    path = socket_folder / "s"
     async with Server([Echo()], codec=RawCodec()) as server:
         await server.listen(f"unix:{path}")
         path.unlink()
@@ -134,25 +134,25 @@ async def test_server_does_not_remove_a_file_that_replaced_its_socket(tmp_path):
         path.write_text("mine")
     assert path.read_text() == "mine"
     async with Server([Echo()], codec=RawCodec()) as server:
-        (tmp_path / "gone").mkdir()
-        await server.listen(f"unix:{tmp_path}/gone/s")
-        (tmp_path / "gone" / "s").unlink()
-        (tmp_path / "gone").rmdir()
+        (socket_folder / "gone").mkdir()
+        await server.listen(f"unix:{socket_folder}/gone/s")
+        (socket_folder / "gone" / "s").unlink()
+        (socket_folder / "gone").rmdir()
 
 
-async def test_listen_rejects_and_preserves_paths_that_are_not_sockets(tmp_path):
-    file, folder, link = tmp_path / "file", tmp_path / "folder", tmp_path / "link"
+async def test_listen_rejects_and_preserves_paths_that_are_not_sockets(socket_folder):
+    file, folder, link = socket_folder / "file", socket_folder / "folder", socket_folder / "link"
     file.write_text("text")
     folder.mkdir()
-    link.symlink_to(tmp_path / "nowhere")
+    link.symlink_to(socket_folder / "nowhere")
     async with Server([Echo()]) as server:
         for path, reason in ((file, "not a socket"), (folder, "not a socket"), (link, "dangling")):
             with pytest.raises(ConfigurationError, match=f"cannot listen on unix:{path}: .*{reason}"):
                 await server.listen(f"unix:{path}")
-        for wrong in (f"{tmp_path}/{'x' * 200}", f"{tmp_path}/a%00b", f"{tmp_path}/\ud800"):
+        for wrong in (f"{socket_folder}/{'x' * 200}", f"{socket_folder}/a%00b", f"{socket_folder}/\ud800"):
             with pytest.raises(ConfigurationError, match="cannot listen on unix:"):
                 await server.listen(f"unix:{wrong}")
-    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["file", "folder", "link"]
+    assert sorted(entry.name for entry in socket_folder.iterdir()) == ["file", "folder", "link"]
 
 
 async def start(path, won, lost):
@@ -166,8 +166,8 @@ async def start(path, won, lost):
 
 
 @pytest.mark.slow
-async def test_exactly_one_concurrent_listener_replaces_a_stale_socket(tmp_path):
-    path = tmp_path / "s"
+async def test_exactly_one_concurrent_listener_replaces_a_stale_socket(socket_folder):
+    path = socket_folder / "s"
     for _ in range(10):
         left_behind(path)
         won, lost = [], []
@@ -180,8 +180,8 @@ async def test_exactly_one_concurrent_listener_replaces_a_stale_socket(tmp_path)
         assert not path.exists()
 
 
-async def test_abstract_unix_socket_serves_calls_and_rejects_a_second_listener(tmp_path):
-    name = f"unix-abstract:{tmp_path}"
+async def test_abstract_unix_socket_serves_calls_and_rejects_a_second_listener(socket_folder):
+    name = f"unix-abstract:{socket_folder}"
     async with Server([Echo()], codec=RawCodec()) as first, Server([Echo()]) as second:
         await first.listen(name)
         with pytest.raises(ConfigurationError, match=r"cannot listen on unix-abstract:.*in use"):
