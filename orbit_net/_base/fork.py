@@ -3,6 +3,10 @@
 ``multiprocessing``, process pools and prefork servers fork without ``exec``, so close-on-exec does not help. Code that
 holds one of these resources therefore registers it here, for the hooks to handle. Nothing in this module has an effect
 on platforms without ``fork``.
+
+uWSGI and other hosts fork from C, where Python's hooks do not run. So code calls :func:`notice_fork` before it uses
+registered state, which resets that state if the process ID has changed. Signal handlers and descriptors are then left
+alone: the child has been running for a while, and may be using them or have reused their numbers.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import os
 import signal
 import threading
 from contextlib import suppress
+from os import getpid
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -34,16 +39,46 @@ _locks: Final[list[Any]] = []
 _handlers: Final[dict[int, tuple[Any, Any]]] = {}
 """For each signal, the handler that this package installed and the handler that a child gets instead."""
 _forking: Final = threading.local()
+_functions: Final[list[Callable[[], object]]] = []
+_process_id = getpid()
+"""The process to which the registered state belongs."""
+_reset_locks: Final[dict[int, threading.RLock]] = {}
+"""By process ID, because a lock of the parent may have been held during the fork."""
+_resetting: Final[set[int]] = set()
+
+
+def notice_fork() -> None:
+    """Reset the registered state if this process was forked without Python's hooks. Other threads wait for that."""
+    global _process_id
+    current = getpid()
+    if current == _process_id:
+        return
+    with _reset_locks.setdefault(current, threading.RLock()):
+        if current == _process_id or current in _resetting:  # done by another thread, or called by a reset
+            return
+        try:
+            _resetting.add(current)
+            _reset_state()
+            _process_id = current
+        finally:
+            _resetting.discard(current)
 
 
 def call_in_child(function: Callable[[], object]) -> None:
     """Call ``function()`` in every forked child. For module-level state: it cannot be unregistered."""
+    notice_fork()
+    _functions.append(function)
+
+
+def call_with_signal_reset(function: Callable[[], object]) -> None:
+    """Call ``function()`` in every forked child whose signal handlers are reset."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=function)
 
 
 def reset_in_child(owner: Owner, reset: Callable[[Owner], object]) -> None:
-    """Call ``reset(owner)`` in every forked child. ``owner`` is referenced weakly."""
+    """Call ``reset(owner)`` in every forked child, in the order of registration. ``owner`` is referenced weakly."""
+    notice_fork()
     _resets[owner] = reset
 
 
@@ -56,7 +91,11 @@ def close_in_child(holder: HasDescriptor) -> None:
 
 
 def fork_safe_lock() -> threading.RLock:
-    """Return a module-level reentrant lock that is free in a forked child, even if another thread held it."""
+    """Return a module-level reentrant lock that is free in a forked child, even if another thread held it.
+
+    Call :func:`notice_fork` before taking it. Code that runs for a channel or server need not: opening that has.
+    """
+    notice_fork()
     lock = threading.RLock()
     _locks.append(lock)
     return lock
@@ -106,17 +145,25 @@ def _drop_descriptors() -> None:
                 os.dup2(null.fileno(), number, inheritable=False)
 
 
+def _reset_state() -> None:
+    for lock in _locks:
+        if lock.acquire(blocking=False):
+            lock.release()
+        else:
+            lock._at_fork_reinit()  # noqa: SLF001 - what the standard library does with its own locks
+    for function in _functions:
+        function()
+    for owner, reset in list(_resets.items()):
+        reset(owner)
+
+
 def _after_fork_in_child() -> None:
+    global _process_id
+    _process_id = getpid()
     try:
         _reset_signals()
         _drop_descriptors()
-        for lock in _locks:
-            if lock.acquire(blocking=False):
-                lock.release()
-            else:
-                lock._at_fork_reinit()  # noqa: SLF001 - what the standard library does with its own locks
-        for owner, reset in list(_resets.items()):
-            reset(owner)
+        _reset_state()
     finally:
         _unblock_signals()
 

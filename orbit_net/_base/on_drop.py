@@ -7,6 +7,7 @@ to clean up. After that, no code runs when the object is collected, and no excep
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -34,5 +35,7 @@ class OnDrop(Disarmed):
 
     __slots__ = ()
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_finalizing():  # the globals that the action needs may have been cleared
+            return
         getattr(self, "_action", int)()  # unset if the constructor was interrupted

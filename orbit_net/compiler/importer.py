@@ -11,7 +11,7 @@ from importlib.util import spec_from_loader
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net.compiler.build import compile_protos
 
 if TYPE_CHECKING:
@@ -55,6 +55,7 @@ def load_protos(
 def import_sources(sources: Mapping[str, str], modules: Iterable[str] | None = None) -> list[ModuleType]:
     """Import ``modules``, by default all of ``sources``. A module that no other finder has is taken from there."""
     importer = _Importer(sources)
+    notice_fork()
     with _lock:
         sys.meta_path.append(importer)
         try:

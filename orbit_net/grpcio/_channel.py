@@ -210,6 +210,9 @@ class _Exchange(Exchange):
         with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
             self.thread.call_soon(function)
 
+    def end_without_loop(self) -> None:
+        self.end(Ending(StatusCode.CANCELLED, f"the call cannot complete: {self.thread.gone}"))
+
     def _end_if_overdue(self) -> bool:
         """Enforce the deadline if the loop has not: a finalizer there may be waiting for a lock of this thread."""
         return self.deadline is not None and monotonic() > self.deadline + _LOOP_DELAY and self.abort(_OVERDUE)
@@ -230,7 +233,7 @@ class _Exchange(Exchange):
 
         while not finished():
             if self.thread.gone is not None:
-                self.end(Ending(StatusCode.CANCELLED, f"the call cannot complete: {self.thread.gone}"))
+                self.end_without_loop()
             if timeout is None:
                 self.thread.check_caller()
             waiter = threads.new_lock()
@@ -382,12 +385,15 @@ class _Rendezvous(RpcError, base.Call, base.Future):
         return self._ending().debug
 
     def is_active(self) -> bool:
-        return self._exchange.ending is None
+        return not self.done()
 
     running = is_active
 
     def done(self) -> bool:
-        return self._exchange.ending is not None
+        exchange = self._exchange
+        if exchange.ending is None and exchange.thread.abandoned:
+            exchange.end_without_loop()
+        return exchange.ending is not None
 
     def time_remaining(self) -> float | None:
         return self._exchange.time_remaining()
@@ -400,7 +406,7 @@ class _Rendezvous(RpcError, base.Call, base.Future):
 
     def add_callback(self, callback: Callable[[], object]) -> bool:
         exchange = self._exchange
-        if exchange.ending is not None:
+        if self.done():
             return False
         self._has_callbacks = True
         exchange.callbacks.append(partial(self._variables.copy().run, callback))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 from contextlib import suppress
@@ -22,7 +23,7 @@ from orbit_net.grpcio._server_core import BaseServer, shut_down
 from orbit_net.grpcio._servicers import Servicers
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from concurrent.futures import Executor
 
     from orbit_net._rpc.server.server import Server as NativeServer
@@ -132,9 +133,9 @@ class _Server(BaseServer, Server):
                 return not any(event.is_set() for event in self._stops)
         return False
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         self._release_ports()
-        if self._thread is not None and not self._stops:
+        if self._thread is not None and not self._stops and not is_finalizing():
             self._begin_stop(self._thread, None)
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, cast
 from opentelemetry.context import get_value
 from opentelemetry.propagate import get_global_textmap
 
-from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net._base.log.escape import shortened
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
 from orbit_net.errors import ConfigurationError
@@ -122,17 +122,20 @@ class _Automatic:
 
     def start(self, owner: object, provider: TracerProvider | None = None) -> None:
         """Trace on behalf of ``owner``."""
+        notice_fork()
         with self._lock:
             self._owners[owner] = provider
         self._update()
 
     def stop(self, owner: object) -> None:
         """Stop tracing on behalf of ``owner``. Calls in flight keep their spans."""
+        notice_fork()
         with self._lock:
             self._owners.pop(owner, None)
         self._update()
 
     def _update(self) -> None:
+        notice_fork()
         with self._lock:
             is_wanted = bool(self._owners) and not explicit.open
             provider = next((one for one in reversed(self._owners.values()) if one is not None), None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
-from orbit_net._base.fork import reset_in_child
+from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.observe.observation import observe_calls, observe_or_count
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
@@ -90,6 +90,7 @@ class Metrics:
 
     def open(self) -> Self:
         """Start collecting metrics. Has no effect if already open."""
+        notice_fork()
         if not self._observations:
             tallies = self._tallies
             self._observations = [
@@ -117,6 +118,7 @@ class Metrics:
 
         Counters and histograms keep their values; gauges are dropped.
         """
+        notice_fork()
         while self._observations:
             self._observations.pop().close()
         self._transactions.forget_open()
@@ -124,6 +126,7 @@ class Metrics:
 
     def families(self) -> Iterator[Family]:
         """Yield each metric's definition with its current value for each label set."""
+        notice_fork()
         yield from self._calls.families()
         yield from self._tallies.families()
 

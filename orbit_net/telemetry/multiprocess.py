@@ -5,12 +5,13 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-from threading import Event, RLock, Thread
+from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from prometheus_client import values
 from prometheus_client.utils import floatToGoString
 
+from orbit_net._base.fork import fork_safe_lock, notice_fork, reset_in_child
 from orbit_net._base.observe.histogram import Histogram
 from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError
@@ -26,7 +27,7 @@ _log: Final = logging.getLogger("orbit_net.observe")
 
 _INTERVAL: Final = 1.0
 """Seconds between two writes. Writing at each call instead would take several locks per call."""
-_writing: Final = RLock()
+_writing: Final = fork_safe_lock()
 """Also held during a fork, so that a child never inherits the Prometheus client's lock from a write of ours."""
 _open: Final[set[MultiprocessExporter]] = set()
 
@@ -50,11 +51,13 @@ class MultiprocessExporter:
         self._written: dict[tuple[Instrument, Labels], list[float]] = {}
         self._values: dict[tuple[Instrument, Labels], list[Any]] = {}
         self._stop = Event()
+        reset_in_child(self, MultiprocessExporter._restart_in_child)  # after the reset of its metrics
 
     def open(self) -> Self:
         """Start collecting and writing metrics. Raises :class:`ConfigurationError` if the multiprocess mode is off."""
         if not getattr(values.ValueClass, "_multiprocess", False):
             raise ConfigurationError("PROMETHEUS_MULTIPROC_DIR must be set before prometheus_client is imported")
+        notice_fork()
         with _writing:
             if self not in _open:
                 self._metrics.open()
@@ -64,6 +67,7 @@ class MultiprocessExporter:
 
     def flush(self) -> None:
         """Write the changed metrics now. Raises :class:`OSError` if the directory is not writable."""
+        notice_fork()
         with _writing:
             # A gauge that is no longer reported is 0.
             current = {key: [0.0] for key in self._written if key[0].kind == "gauge"} | self._snapshot()
@@ -81,6 +85,7 @@ class MultiprocessExporter:
 
     def close(self) -> None:
         """Stop collecting metrics, and write their final values."""
+        notice_fork()
         with _writing:
             if self in _open:
                 _open.remove(self)
@@ -112,8 +117,9 @@ class MultiprocessExporter:
                 failing = False
 
     def _restart_in_child(self) -> None:
-        self._written = self._snapshot()  # whatever was inherited is the parent's to write
-        self._start()
+        if self in _open:
+            self._written = self._snapshot()  # whatever was inherited is the parent's to write
+            self._start()
 
     def __enter__(self) -> Self:
         return self.open()
@@ -144,8 +150,6 @@ def _shared_values(instrument: Instrument, labels: Labels) -> list[Any]:
 
 def _after_fork_in_child() -> None:
     _writing._at_fork_reinit()  # type: ignore[attr-defined] # noqa: SLF001 - as the standard library does
-    for exporter in _open:
-        exporter._restart_in_child()  # noqa: SLF001 - a class of this module
 
 
 @atexit.register

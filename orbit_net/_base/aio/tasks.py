@@ -13,6 +13,7 @@ from orbit_net._base.aio.backend import block_of_this_task, current_backend, tas
 from orbit_net._base.aio.closing import Caller, run_close
 from orbit_net._base.aio.lifecycle import Openable, detach_from_root, entered_twice, opened_elsewhere, root_of
 from orbit_net._base.aio.user_errors import reraise_fatal, task_scope
+from orbit_net._base.fork import notice_fork
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -129,6 +130,7 @@ class TaskOwner(Openable):
     def open_nowait(self) -> Self:
         """Do what :meth:`open` does, from a plain function."""
         self.check_new()
+        notice_fork()  # before a channel, server or node takes a lock or counts a call
         here = self._backend = current_backend()
         self._spawn, self._new_scope = here.spawn, here.new_scope
         self._root, self.context = root_of(self._kind), copy_context()

@@ -6,7 +6,7 @@ from functools import partial
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
-from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.call_record import log_failure
 from orbit_net._base.observe.event import Event
@@ -74,6 +74,7 @@ def observe_or_count(observer: Observer, counter: Counter, *kinds: type[Event]) 
 
 
 def _subscribe(observation: Observation) -> Observation:
+    notice_fork()
     with _changing:
         _open.append(observation)
         _publish()
@@ -86,6 +87,7 @@ def observe_calls(begin: Callable[[CallRecord], object]) -> CallObservation:
     ``begin`` may append a :class:`~orbit_net._base.observe.call_record.CallObserver` to ``record.observers``.
     """
     observation = CallObservation(begin)
+    notice_fork()
     with _changing:
         _call_observations.append(observation)
         _publish()
@@ -138,6 +140,7 @@ class Observation:
         self.closed = True
         self.observer = _ignore  # open connections still reference this subscription
         self._counter = None
+        notice_fork()
         with _changing:
             if self in _open:
                 _open.remove(self)
@@ -171,6 +174,7 @@ class CallObservation:
     def close(self) -> None:
         """Unsubscribe from new calls. Observers that are attached to a call still see its end. Idempotent."""
         self.begin = _ignore  # a call that has arrived but not started still references this subscription
+        notice_fork()
         with _changing:
             if self in _call_observations:
                 _call_observations.remove(self)

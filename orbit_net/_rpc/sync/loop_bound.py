@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from contextvars import Context
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
@@ -25,9 +26,10 @@ class _Opened(dict[LoopThread, Kind]):
 
     is_collected = False
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         self.is_collected = True
-        while self:
+        # A finalizing interpreter runs no loop, and may have cleared the globals of any module.
+        while self and not is_finalizing():
             thread, opened = self.popitem()
             thread.dismiss(opened)
 

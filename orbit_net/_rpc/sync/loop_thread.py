@@ -18,11 +18,13 @@ from collections import deque
 from contextlib import closing, suppress
 from contextvars import copy_context
 from functools import partial
+from sys import is_finalizing
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, running_loop
+from orbit_net._base.fork import notice_fork
 from orbit_net._rpc.sync.collector import collect_here_if_due
 from orbit_net._rpc.sync.operation import Operation, claim_for_asyncio
 from orbit_net._rpc.sync.threads import Threads
@@ -46,6 +48,7 @@ running: Final[list[LoopThread]] = []
 
 def current_loop() -> LoopThread | None:
     """Return the loop whose thread this is, or None."""
+    notice_fork()  # a child's thread may have the identifier of a parent's
     for loop in running.copy():
         if loop.is_current:
             return loop
@@ -56,14 +59,12 @@ class LoopThread:
     """A thread that runs an asyncio event loop. :mod:`loops` has those of this process.
 
     Attributes:
-        gone: The reason why the loop has stopped, or None while it runs.
-        abandoned: Whether a new loop should replace this one. False at program exit.
         resources: What is closed at program exit.
     """
 
     def __init__(self) -> None:
-        self.gone: str | None = None
-        self.abandoned = False
+        self._gone: str | None = None
+        self._abandoned = False
         self.resources: dict[Openable, None] = {}
         self.threads = Threads()
         self._queue: deque[Callable[[], object]] = deque()
@@ -74,6 +75,20 @@ class LoopThread:
         """The loop that code in this thread has called since this loop last had control."""
         self._alive = self.threads.new_lock()
         self._alive.acquire()
+
+    @property
+    def gone(self) -> str | None:
+        """The reason why the loop has stopped, or None while it runs."""
+        notice_fork()
+        if self._gone is None and is_finalizing():  # no exit hook has ended it, but its thread can no longer run
+            self._end()
+        return self._gone
+
+    @property
+    def abandoned(self) -> bool:
+        """Whether a new loop should replace this one. False at program exit."""
+        notice_fork()
+        return self._abandoned
 
     @property
     def is_current(self) -> bool:
@@ -186,7 +201,7 @@ class LoopThread:
             except OSError:
                 if self.gone is None:
                     raise
-        if self.gone is not None:
+        if self._gone is not None:
             raise ConfigurationError(f"there is no event loop for a blocking call: {self.gone}")
 
     def end(self) -> None:
@@ -200,8 +215,8 @@ class LoopThread:
 
     def abandon(self, reason: str) -> None:
         """Mark the thread as gone, which fails all pending operations."""
-        self.gone = reason
-        self.abandoned = True
+        self._gone = reason
+        self._abandoned = True
 
     def _fail_to_start(self, error: RuntimeError) -> None:
         if not self._owner:
@@ -221,7 +236,7 @@ class LoopThread:
         has_outcome = await operation.run()
         self._discard_task()
         # At program exit only daemon threads still wait, and they should end silently.
-        if has_outcome and self.gone is None:
+        if has_outcome and self._gone is None:
             operation.lock.release()
 
     async def _close(self, resource: Openable) -> None:
@@ -231,7 +246,7 @@ class LoopThread:
         self._discard_task()
 
     def _end(self) -> None:
-        self.gone = "the program is exiting"
+        self._gone = "the program is exiting"
 
     def _main(self) -> None:
         """Run the loop, unless another thread does: each caller that finds none running starts a candidate."""
@@ -260,7 +275,7 @@ class LoopThread:
             while True:
                 while self._queue:
                     self._queue.popleft()()
-                if self.gone is not None:
+                if self._gone is not None:
                     break
                 await wakeups.next(4_096)
         with anyio.move_on_after(_EXIT_GRACE):

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio.lowlevel
 
-from orbit_net._base.fork import call_in_child
+from orbit_net._base.fork import call_in_child, notice_fork
 from orbit_net._base.log.filter import avoid_locked_handlers
 from orbit_net._rpc.sync.loop_thread import LoopThread, current_loop, running
 from orbit_net._rpc.sync.threads import Threads, is_starting
@@ -55,6 +55,7 @@ _has_ended = False
 
 def numbered(number: int) -> LoopThread:
     """Return one of this process's loops. Its thread starts on first use, and again after a fork."""
+    notice_fork()
     generation = 0
     while (loop := _loops.get((number, generation))) is not None and loop.abandoned:
         generation += 1
@@ -124,6 +125,7 @@ class _Exit:
 
 
 def _end() -> None:
+    notice_fork()
     with suppress(KeyboardInterrupt):  # a second Ctrl-C skips the graceful close
         for key in sorted(_loops.copy()):
             _loops[key].end()

@@ -25,6 +25,7 @@ import anyio
 from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
 from orbit_net._base.aio.threads import has_own_executor, run_lookup
 from orbit_net._base.aio.user_errors import is_from_signal_handler
+from orbit_net._base.fork import notice_fork
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -161,6 +162,7 @@ class Threads:
                         time.sleep(0)  # a busy loop must not starve the other greenlets
                     return ready
                 finally:
+                    notice_fork()
                     if self._frozen:
                         self._never.acquire()
 

@@ -11,7 +11,7 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
-from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net._rpc.codec.pool import FILES, ORBIT_IMPORTERS, PROTOBUF_FILES
 
 _REMEDY: Final = "generate its code and that of its imports again with orbit-net gen, or import its _pb2 module"
@@ -96,6 +96,7 @@ def find_descriptor(cls: Any, name: str, *, method: bool = False) -> Any:
 def _descriptor_pool(message_pool: Any) -> tuple[Any, list[str]]:
     """Return the descriptor pool of a generated folder, and the first causes of files that are missing from it."""
     state = vars(message_pool)
+    notice_fork()
     with _lock:
         folder = state.get("_orbit_net_google") or state.setdefault("_orbit_net_google", _Folder())
         if folder.modules != len(registered := state.get(FILES, ())):

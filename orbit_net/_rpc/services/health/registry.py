@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.fork import fork_safe_lock
+from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ class HealthRegistry:
     def set(self, service: str, status: ServingStatus) -> None:
         """Set a service's health status and notify its watchers. Ignored after :meth:`shut_down`."""
         # gRPC health checking: no service recovers after a shutdown, even if a late task sets it.
+        notice_fork()
         with _changing:
             if not self._shut_down and self._statuses.get(service) is not status:
                 self._statuses[service] = ServingStatus(status)
@@ -66,12 +67,14 @@ class HealthRegistry:
 
     def remove(self, service: str) -> None:
         """Unregister a service."""
+        notice_fork()
         with _changing:
             if not self._shut_down and self._statuses.pop(service, None) is not None:
                 self.wake()
 
     def shut_down(self) -> None:
         """Set every service to NOT_SERVING permanently, so that clients move away before the server drains."""
+        notice_fork()
         with _changing:
             self._shut_down = True
             self._statuses = dict.fromkeys(self._statuses, ServingStatus.NOT_SERVING)
@@ -80,6 +83,7 @@ class HealthRegistry:
     def wake(self) -> None:
         """Wake every :meth:`watch` iterator, so that it checks whether its ``until`` callback asks it to stop."""
         # A drain calls this once per watcher, so its cost must not depend on their number.
+        notice_fork()
         with _changing:
             events, self._events = self._events, {}
         for loop, changed in events.items():
@@ -110,6 +114,7 @@ class HealthRegistry:
     def _next_change(self) -> anyio.Event:
         """Return the event that the next :meth:`wake` sets for all watchers on the running event loop."""
         here = current_backend()
+        notice_fork()
         with _changing:
             changed = self._events.get(here)
             if changed is None:

@@ -17,7 +17,7 @@ from anyio.streams.tls import TLSAttribute
 
 from orbit_net._base.aio.backend import any_loop_runs
 from orbit_net._base.aio.threads import run_apart, run_blocking
-from orbit_net._base.fork import reset_in_child
+from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
@@ -264,6 +264,7 @@ class Credentials:
 
         Raises :class:`ConfigurationError` if the new certificates are unusable, and keeps the old ones.
         """
+        notice_fork()
         with self._loading:
             self._context, self._pending = self._load(), None
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Final
 
-from orbit_net._base.fork import reset_in_child
+from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
 from orbit_net.errors import ConfigurationError
 
@@ -101,6 +101,7 @@ class _SharedContexts:
     def get(self, roots: Roots, context: ssl.SSLContext, settings: object) -> ssl.SSLContext:
         """Return ``context`` with ``roots``, or an earlier one with equal ``settings``. It must not be changed."""
         key, version = (roots, type(context), settings), roots.version()
+        notice_fork()
         with self._lock:
             if key not in self._known or self._known[key][0] != version:
                 self._known[key] = version, roots.load(context)
