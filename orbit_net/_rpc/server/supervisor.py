@@ -10,12 +10,14 @@ import socket
 import sys
 from contextlib import suppress
 from inspect import isasyncgenfunction, iscoroutinefunction
+from math import ceil
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 from anyio import TASK_STATUS_IGNORED
 
 from orbit_net._base.aio.tasks import Signal, TaskOwner
+from orbit_net._base.cpu_quota import cpu_quota
 from orbit_net._base.validation import duration, instance, whole
 from orbit_net._rpc.server.signals import SignalWatch, check_thread
 from orbit_net._rpc.server.worker import WorkerProcess, WorkerThread
@@ -92,7 +94,8 @@ async def serve_workers(
             processes it must be a module-level function, and the program must start under
             ``if __name__ == "__main__":``. Threads start one after another, each with empty context variables.
         address: Where to listen.
-        workers: The number of processes or threads. The default is one per available CPU.
+        workers: The number of processes or threads. The default is one per available CPU, but at most the CPU quota
+            of the process's cgroup, rounded up.
         threads: Run the workers as threads instead of processes.
         grace: Seconds that open calls get to finish in a drain.
         backlog: The length of the accept queue.
@@ -118,7 +121,7 @@ async def serve_workers(
     instance("threads", threads, bool)
     _check_factory(factory, is_pickled=not threads)
     backend = anyio.get_cancelled_exc_class().__module__.partition(".")[0]
-    count = _processors() if workers is None else workers
+    count = _default_workers() if workers is None else workers
     loop = {"backend": backend, "backend_options": dict(backend_options or {})}
     plan = WorkerPlan(factory, address, seconds, loop, count)
     shared = await SharedAddress.open(parse_address(address), processes=count, backlog=backlog)
@@ -141,8 +144,16 @@ def _check_factory(factory: object, *, is_pickled: bool) -> None:
         raise ConfigurationError(text) from error
 
 
-def _processors() -> int:
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+def _default_workers() -> int:
+    """Return the number of workers that can run at once, and log its reason."""
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    reason = "one per available CPU"
+    quota = cpu_quota()
+    if quota is not None and ceil(quota) < count:
+        reason = f"the cgroup's CPU quota is {quota:g} of {count} CPUs"
+        count = ceil(quota)
+    _log.info("the number of workers is %d: %s; pass workers= to change it", count, reason)
+    return count
 
 
 def _has_gil() -> bool:
