@@ -9,13 +9,23 @@ import threading
 from collections import deque
 from contextlib import closing, suppress
 from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import is_default_interrupt_handler, is_main_task
-from orbit_net._base.fork import call_in_child, close_in_child, reset_signal_in_child
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.fork import call_with_signal_reset, close_in_child, reset_signal_in_child
+from orbit_net._base.termination import (
+    call_later,
+    can_handle_signals,
+    default_action,
+    exit_after_logging,
+    is_default_action,
+    is_duplicate,
+)
 from orbit_net._base.validation import duration, invalid_argument
 from orbit_net._rpc.transport.sockets.socket_stream import read_waiter
 from orbit_net.errors import ConfigurationError
@@ -34,6 +44,8 @@ _STARTED_IGNORING_SIGINT: Final = signal.getsignal(signal.SIGINT) == signal.SIG_
 """Shell scripts start background jobs with SIGINT ignored. That is not the program's own choice."""
 _EXIT_TIME: Final = 5.0
 """Seconds for which a process may outlive a server that a signal has stopped, before a warning names the cause."""
+_BLOCKED_TIME: Final = 2.0
+"""Seconds that the event loop gets to act on a second stop signal. A loop that is only busy needs far less."""
 
 
 class StoppableServer(Protocol):
@@ -54,7 +66,7 @@ async def stop_on_signals(
 ) -> None:
     """Wait for one of ``signals``, then drain ``server`` for up to ``grace`` seconds.
 
-    Further signals are ignored during the drain.
+    A second signal closes the server, unless it arrives within 0.8 seconds, as a forwarded copy of the first does.
 
     Raises :class:`ConfigurationError` outside the main thread, the only one that receives signals. Not needed if the
     program's main task awaits :meth:`Server.serve`.
@@ -68,9 +80,11 @@ async def stop_on_signals(
     """
     seconds = duration("grace", grace, zero=True, endless=True)
     check_thread("stop_on_signals")
-    with SignalWatch(signals) as watch:
+    with SignalWatch(signals, skip_duplicates=True) as watch:
         await watch.wait()
-        await server.drain(seconds)
+        async with TaskOwner("stop_on_signals") as tasks:
+            tasks.start_soon(_close_on_signal, server, watch)
+            await server.drain(seconds)
     watch.expect_exit()
 
 
@@ -108,10 +122,14 @@ async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: 
     _log.info("received %s: draining for up to %g s; a second signal stops the server immediately", number.name, grace)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(server.drain, grace)
-        number = await watch.wait()
-        _log.info("received %s: stopping immediately", number.name)
-        watch.leave()
-        server.close()
+        await _close_on_signal(server, watch)
+
+
+async def _close_on_signal(server: StoppableServer, watch: SignalWatch) -> None:
+    number = await watch.wait()
+    _log.info("received %s: stopping immediately", number.name)
+    watch.leave()
+    server.close()
 
 
 def _warn_of_survivors(number: signal.Signals, tasks: list[anyio.TaskInfo], threads: list[threading.Thread]) -> None:
@@ -139,6 +157,8 @@ def check_thread(what: str) -> None:
         raise ConfigurationError(
             f"{what} was called in the thread {thread.name!r}, but only the main thread receives signals"
         )
+    if not can_handle_signals():
+        raise ConfigurationError(f"{what} was called in a subinterpreter, but only the main one receives signals")
 
 
 def _default_signals() -> tuple[signal.Signals, ...]:
@@ -148,7 +168,7 @@ def _default_signals() -> tuple[signal.Signals, ...]:
     or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or has chosen to
     ignore it.
     """
-    if threading.current_thread() is not threading.main_thread():
+    if threading.current_thread() is not threading.main_thread() or not can_handle_signals():
         return ()
     handler = _handler_of(signal.SIGINT)
     if _handler_of(signal.SIGTERM) != signal.SIG_DFL or not is_main_task(handler):
@@ -166,8 +186,8 @@ _MAX_REPEATS: Final = 2
 _WAKEUP_READ: Final = 4_096
 """Bytes that one read discards from the wakeup socket."""
 
-call_in_child(_watches.clear)
-call_in_child(_before.clear)
+call_with_signal_reset(_watches.clear)
+call_with_signal_reset(_before.clear)
 
 
 def _on_signal(number: int, frame: object) -> None:
@@ -175,7 +195,7 @@ def _on_signal(number: int, frame: object) -> None:
         watch.on_signal(signal.Signals(number))
 
 
-def _set_wakeup_fd(leaving: SignalWatch | None = None) -> None:
+def update_wakeup_fd(leaving: SignalWatch | None = None) -> None:
     """Install a signal wakeup fd, unless the event loop already has one.
 
     Without it, a signal that arrives just before the loop blocks is handled only after the next wake-up. Trio always
@@ -190,7 +210,17 @@ def _set_wakeup_fd(leaving: SignalWatch | None = None) -> None:
 def _handler_of(number: signal.Signals) -> Any:
     """Return the program's own handler of a signal, looking past the one that another server has installed."""
     handler = signal.getsignal(number)
-    return _before.get(number) if handler is _on_signal else handler
+    if handler is _on_signal:
+        handler = _before.get(number)
+    return signal.SIG_DFL if is_default_action(handler) else handler
+
+
+def replace_handler(number: signal.Signals, old: object, new: Any) -> None:
+    """Replace the handler ``old`` if it is installed, or if a watch would restore it."""
+    if signal.getsignal(number) is old:
+        signal.signal(number, new)
+    elif _before.get(number) is old:
+        _before[number] = new
 
 
 class SignalWatch:
@@ -200,13 +230,27 @@ class SignalWatch:
     byte carries no information, because that write can fail. The socket may also be the interpreter's wakeup fd, which
     gets a byte for every signal that the program handles. So the socket may be full, or, under Wine, busy with the
     interpreter's write from another thread. In both cases the other bytes wake the event loop.
+
+    A second stop signal ends the process if the event loop is blocked, and so cannot act on it.
+
+    Args:
+        signals: The signals to receive.
+        skip_duplicates: Drop the signals that closely follow the first.
+        supervised: Never end the process, because its supervisor decides that.
     """
 
-    def __init__(self, signals: Collection[signal.Signals]) -> None:
+    def __init__(
+        self, signals: Collection[signal.Signals], *, skip_duplicates: bool = False, supervised: bool = False
+    ) -> None:
         try:
             self.signals = frozenset(map(signal.Signals, signals))
         except (TypeError, ValueError):
             raise invalid_argument("signals", signals, "signals, such as signal.SIGTERM") from None
+        self._skip_duplicates = skip_duplicates
+        self._supervised = supervised
+        self._first_at: float | None = None
+        self._first_stop_at: float | None = None
+        self._taken = 0
         self._pending: deque[signal.Signals] = deque()
         self._received: signal.Signals | None = None
         self._reader, self._writer = socket.socketpair()
@@ -217,13 +261,14 @@ class SignalWatch:
 
     def __enter__(self) -> Self:
         _watches.append(self)
-        _set_wakeup_fd()
+        update_wakeup_fd()
         for number in self.signals:
             # Only the first watch saves the previous handler: a second one would save ours.
             if number not in _before:
                 before = _before[number] = signal.signal(number, _on_signal)
                 # The SIGINT handler of asyncio or trio would act on the parent's event loop.
-                reset_signal_in_child(number, None if is_default_interrupt_handler(before) else before)
+                inherited = None if is_default_interrupt_handler(before) else _handler_of(number)
+                reset_signal_in_child(number, inherited)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -241,10 +286,12 @@ class SignalWatch:
         if self not in _watches:
             return
         _watches.remove(self)
-        _set_wakeup_fd(self)
+        update_wakeup_fd(self)
         for number in self.signals:
             if not any(number in watch.signals for watch in _watches):
                 before = _before.pop(number)
+                if self._first_stop_at is not None and number in STOP_SIGNALS and is_default_action(before):
+                    before = default_action(self._first_stop_at)  # so that PID 1 can be stopped during its cleanup
                 if signal.getsignal(number) is _on_signal:
                     signal.signal(number, signal.SIG_DFL if before is None else before)
 
@@ -262,10 +309,27 @@ class SignalWatch:
 
     def on_signal(self, number: signal.Signals) -> None:
         """Queue the signal for :meth:`wait`. Runs in a signal handler, where only a socket write can wake the loop."""
-        if number in self.signals and self._pending.count(number) < _MAX_REPEATS:
+        if number not in self.signals or (self._skip_duplicates and is_duplicate(self._first_at)):
+            return
+        if self._first_at is None:
+            self._first_at = monotonic()
+        if number in STOP_SIGNALS:
+            self._on_stop_signal(number)
+        if self._pending.count(number) < _MAX_REPEATS:
             self._pending.append(number)
             with suppress(OSError):
                 self._writer.send(b"\0")
+
+    def _on_stop_signal(self, number: signal.Signals) -> None:
+        if self._first_stop_at is None:
+            self._first_stop_at = monotonic()
+        elif not self._supervised and not is_duplicate(self._first_stop_at):
+            call_later(_BLOCKED_TIME, self._exit_if_blocked, number, self._taken)
+
+    def _exit_if_blocked(self, number: signal.Signals, taken: int) -> None:
+        if self._taken == taken and self in _watches:
+            exit_after_logging(number)
+            _log.warning("received %s, but the event loop is blocked: exiting without cleanup", number.name)
 
     async def wait(self) -> signal.Signals:
         """Wait for the next signal. Cancellation loses none."""
@@ -274,4 +338,5 @@ class SignalWatch:
             while not self._pending:
                 await wakeups.next(_WAKEUP_READ)
         self._received = self._pending.popleft()
+        self._taken += 1
         return self._received

@@ -15,6 +15,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.fork import close_in_child, reset_signal_in_child
 from orbit_net._rpc.server.memory.budget import worker_count
 from orbit_net._rpc.server.signals import SignalWatch
+from orbit_net._rpc.server.startup import Startup
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -93,11 +94,17 @@ def _run(serve: Callable[..., Awaitable[None]], plan: WorkerPlan, sockets: Proce
 
 
 async def _serve_process(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
-    async with plan.factory() as server, TaskOwner("a worker") as tasks:
-        stop = anyio.Event()
-        await tasks.start(_watch_signal, stop)
-        tasks.start_soon(_watch_supervisor, control, stop, server)
-        await _serve(server, plan, sockets, control, stop)
+    async def main() -> None:
+        async with plan.factory() as server, TaskOwner("a worker") as tasks:
+            with startup.stoppable():
+                stop = anyio.Event()
+                await tasks.start(_watch_signal, stop)
+                startup.finish()
+                tasks.start_soon(_watch_supervisor, control, stop, server)
+                await _serve(server, plan, sockets, control, stop)
+
+    startup = Startup()
+    await startup.run(main)
 
 
 async def _serve_thread(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
@@ -128,7 +135,7 @@ async def _serve(server: Server, plan: WorkerPlan, sockets: ProcessSockets, cont
 
 
 async def _watch_signal(stop: anyio.Event, *, task_status: anyio.abc.TaskStatus[None]) -> None:
-    with SignalWatch([signal.SIGTERM]) as watch:
+    with SignalWatch([signal.SIGTERM], supervised=True) as watch:
         task_status.started()
         # A second SIGTERM does not force an exit: a signal to the process group also reaches the supervisor.
         while True:

@@ -7,6 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from orbit_net._base.extras import install_command
+from orbit_net._base.termination import exit_on_sigterm
 from orbit_net._tools.cli.application import COMMANDS, command_first
 from orbit_net._tools.cli.encoding import tolerate_any_output
 
@@ -23,6 +24,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     SystemExit). A command's help lists its other statuses.
     """
     if arguments is None:
+        exit_on_sigterm()
         _leave_out_directory()
         arguments = sys.argv[1:]
     tolerate_any_output()

@@ -14,6 +14,7 @@ import anyio
 
 from orbit_net._cluster.node.readiness import LIVENESS, Stage
 from orbit_net._tools.cli.node.application import new_node, new_server, yielded
+from orbit_net._tools.cli.node.startup import CommandStartup
 from orbit_net.errors import ConfigurationError
 from orbit_net.health import ServingStatus
 from orbit_net.server import serve_workers
@@ -43,16 +44,28 @@ def log_to_stderr(level: str = "info", form: str = "text") -> None:
 
 async def serve_node(node: OrbitNode) -> None:
     """Run a node until a signal arrives, and notify systemd when it is ready and when it stops."""
-    async with node, anyio.create_task_group() as tasks:
-        tasks.start_soon(_notify_systemd, node)
-        await node.run()
-        tasks.cancel_scope.cancel()
+    startup = CommandStartup()
+    await startup.run(_run_node, node, startup)
 
 
 async def serve_lifespan(config: NodeConfig, lifespan: AbstractAsyncContextManager[Any]) -> None:
     """Run a node for the application that ``lifespan`` yields. Its resources close after the node has stopped."""
-    async with lifespan as found:
-        await serve_node(new_node(config, yielded(found)))
+
+    async def main() -> None:
+        async with lifespan as found:
+            with startup.stoppable():
+                await _run_node(new_node(config, yielded(found)), startup)
+
+    startup = CommandStartup()
+    await startup.run(main)
+
+
+async def _run_node(node: OrbitNode, startup: CommandStartup) -> None:
+    async with node, anyio.create_task_group() as tasks:
+        tasks.start_soon(_notify_systemd, node)
+        startup.finish()
+        await node.run()
+        tasks.cancel_scope.cancel()
 
 
 async def _notify_systemd(node: OrbitNode) -> None:
@@ -74,8 +87,13 @@ async def _notify_systemd(node: OrbitNode) -> None:
 class _Listening:
     """A ``task_status`` that announces that the server is listening."""
 
+    def __init__(self, startup: CommandStartup | None = None) -> None:
+        self._startup = startup
+
     def started(self, value: Any = None) -> None:
         """Log the addresses and notify systemd."""
+        if self._startup is not None:
+            self._startup.finish()
         where = " and ".join(value)
         _log.info("serving on %s", where)
         notify("READY=1", f"STATUS=serving on {where}")
@@ -105,9 +123,15 @@ async def serve_module(
         factory = partial(new_server, place, web) if threads else partial(_worker_server, place, form, web)
         await serve_workers(factory, address, workers=workers, threads=threads, task_status=_Listening())
     else:
-        async with new_server(place, web) as server:
-            await server.serve(address, task_status=_Listening())
+        startup = CommandStartup()
+        await startup.run(_run_server, new_server(place, web), address, startup)
     notify("STOPPING=1")
+
+
+async def _run_server(opening: AbstractAsyncContextManager[Server], address: str, startup: CommandStartup) -> None:
+    async with opening as server:
+        with startup.stoppable():
+            await server.serve(address, task_status=_Listening(startup))
 
 
 def notify(*lines: str) -> None:

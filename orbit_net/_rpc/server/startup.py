@@ -1,0 +1,185 @@
+"""SIGTERM during the start-up of a process that this package owns: ``orbit-net serve``, or a worker process.
+
+The default action would skip the cleanup of the application's lifespan. So until the server watches signals itself,
+SIGTERM stops the start-up by the mildest means that works:
+
+1. The event loop interrupts the start-up at its ``await``. It does so only once, so the cleanup may await too.
+2. If the loop is blocked, as by ``time.sleep``, the signal handler raises an exception in the blocking code.
+3. After :data:`STOP_TIMEOUT`, or on a second signal, the process exits without further cleanup.
+
+SIGINT needs none of this, because asyncio and trio already interrupt the main task for it.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+import threading
+from contextlib import contextmanager, suppress
+from time import monotonic
+from types import coroutine
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+
+from orbit_net._base.aio.backend import current_backend, loop_caller, trio_module
+from orbit_net._base.fork import reset_signal_in_child
+from orbit_net._base.termination import (
+    DefaultAction,
+    call_later,
+    can_handle_signals,
+    exit_after_logging,
+    is_default_action,
+)
+from orbit_net._rpc.server.signals import replace_handler
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Generator, Iterator
+
+_log: Final = logging.getLogger("orbit_net.server")
+
+STOP_TIMEOUT: Final = 10.0
+"""Seconds from SIGTERM to the forced exit of a starting process: what ``docker stop`` allows by default."""
+_LOOP_TIMEOUT: Final = 1.0
+"""Seconds after which a loop that has not acted on SIGTERM counts as blocked. Short blocking steps finish in them."""
+
+
+class _Stopped(SystemExit):
+    """Unwinds a start-up. As a SystemExit, it also ends the event loop if it is raised in another task."""
+
+
+class Startup(DefaultAction):
+    """The handler of SIGTERM from the start of :meth:`run` until :meth:`finish`. Create it in the task that runs it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._previous: Any = None
+        self._is_starting = True
+        self._is_interrupted = False
+        self._is_loop_blocked = False
+        self._call_soon = loop_caller()
+        self._thread = threading.get_ident()
+        current_task = current_backend().asyncio_task
+        self._asyncio_task: Any = None if current_task is None else current_task()
+        self._trio_task: Any = trio_module().lowlevel.current_task() if current_task is None else None
+        self._trio_scope = anyio.CancelScope()
+        self._trio_shield = anyio.CancelScope()
+
+    async def run(self, main: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
+        """Await ``main(*args)``, and return early if SIGTERM stops it. A program's own handler is left in place."""
+        if not can_handle_signals() or not is_default_action(signal.getsignal(signal.SIGTERM)):
+            await main(*args)
+            return
+        self._previous = signal.signal(signal.SIGTERM, self)
+        reset_signal_in_child(signal.SIGTERM)
+        try:
+            with self.stoppable():
+                if self._asyncio_task is not None:
+                    await main(*args)
+                else:
+                    with self._trio_scope, self._trio_shield:
+                        await self._cancelled_once(main(*args))
+        finally:
+            self._leave()
+
+    @contextmanager
+    def stoppable(self) -> Iterator[None]:
+        """End only this block on SIGTERM, so that a lifespan around it resumes normally after its ``yield``."""
+        try:
+            yield
+        except BaseException as error:
+            if not (self._is_interrupted and self._is_interruption(error)):
+                raise
+            if self._asyncio_task is not None:
+                self._asyncio_task.uncancel()
+            _log.info("received SIGTERM during start-up: stopping")
+
+    def finish(self) -> None:
+        """Leave SIGTERM to the server. If it has arrived already, end the :meth:`stoppable` block instead."""
+        self._leave()
+        if self.first_at is not None:
+            self._stop_here()
+
+    def _leave(self) -> None:
+        self._is_starting = False
+        # After a signal the handler stays, or a duplicate would end the cleanup.
+        if self._previous is not None and self.first_at is None:
+            replace_handler(signal.SIGTERM, self, self._previous)
+
+    def _is_interruption(self, error: BaseException) -> bool:
+        if isinstance(error, BaseExceptionGroup):
+            return all(map(self._is_interruption, error.exceptions))
+        return isinstance(error, (_Stopped, anyio.get_cancelled_exc_class()))
+
+    def __call__(self, number: int, frame: object) -> None:
+        """Handle SIGTERM."""
+        if not self._is_installed():
+            return  # called by a handler that the lifespan has installed, which manages the shutdown
+        if self._is_loop_blocked:
+            self._is_loop_blocked = False
+            if self._needs_interruption():
+                self._stop_here()
+        elif self._is_starting and self.first_at is None:
+            self.first_at = monotonic()
+            self._call_soon(self._interrupt)
+            call_later(_LOOP_TIMEOUT, self._signal_if_blocked)
+            call_later(STOP_TIMEOUT, force_exit)
+        else:
+            super().__call__(number, frame)
+
+    def _is_installed(self) -> bool:
+        return signal.getsignal(signal.SIGTERM) is self
+
+    def _needs_interruption(self) -> bool:
+        return self._is_starting and not self._is_interrupted
+
+    def _interrupt(self) -> None:
+        if not self._needs_interruption():
+            return
+        self._is_interrupted = True
+        if self._asyncio_task is not None:
+            self._asyncio_task.cancel()
+            return
+        # Trio sends no cancellation to a task that waits for its children, so the innermost nursery raises instead.
+        for nursery in reversed(self._trio_task.child_nurseries):
+            if nursery.child_tasks:
+                nursery.start_soon(self._stop_nursery)
+                return
+        self._trio_scope.cancel()
+
+    async def _stop_nursery(self) -> None:
+        self._stop_here()
+
+    def _stop_here(self) -> None:
+        self._is_interrupted = True
+        self._trio_shield.shield = True
+        raise _Stopped
+
+    def _signal_if_blocked(self) -> None:
+        if self._needs_interruption():
+            self._is_loop_blocked = True
+            with suppress(AttributeError):  # Windows, where no other process can send SIGTERM
+                signal.pthread_kill(self._thread, signal.SIGTERM)
+
+    @coroutine
+    def _cancelled_once(self, main: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
+        """On trio, await ``main`` and turn the first cancellation into an exception, much as trio delivers Ctrl-C.
+
+        A cancelled scope would also cancel each ``await`` of the cleanup. Trio resumes a task by sending an outcome.
+        """
+        with suppress(StopIteration):
+            request = main.send(None)
+            while True:
+                outcome = yield request
+                is_due = self._trio_scope.cancel_called and not self._trio_shield.shield
+                if is_due and isinstance(getattr(outcome, "error", None), anyio.get_cancelled_exc_class()):
+                    self._trio_shield.shield = True
+                    request = main.throw(_Stopped())
+                else:
+                    request = main.send(outcome)
+
+
+def force_exit() -> None:
+    """End a process whose start-up has outlasted SIGTERM by :data:`STOP_TIMEOUT`."""
+    exit_after_logging(signal.SIGTERM)
+    _log.warning("the start-up has not stopped within %g s of SIGTERM: exiting without further cleanup", STOP_TIMEOUT)
