@@ -28,7 +28,7 @@ home="$machine/Zoë O'Neill"
 checkout="$home/My Projects (2)/orbit_net [main]"
 mkdir -p "$checkout"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$checkout"
-grep -rIlZ --exclude='*.sh' '' "$checkout" | xargs -0 sed -i 's/$/\r/'
+grep -rIlZ --exclude='*.sh' '' "$checkout" | xargs -0 sed -i -z 's/\n/\r\n/g'
 
 # As on a Mac, the temporary folder has a long path that leads through a link.
 temporary=var/folders/zz/zyxvpxvq6csfxvn_n0000000000000/T/
@@ -55,7 +55,8 @@ restrict='
 unshare --mount --net sh -ec "$restrict" sh \
     chroot --skip-chdir --userspec=nobody:nogroup --groups= / \
     env -i PATH="$machine/bin" HOME="$home" TMPDIR="$machine/$temporary" LD_ORIGIN_PATH="$machine/python/bin" \
-    LC_ALL=C TZ=NPT-5:45 COLUMNS=60 FORCE_COLOR=1 https_proxy=http://127.0.0.1:9 \
+    LC_ALL=C TZ=NPT-5:45 COLUMNS=60 FORCE_COLOR=1 TERM=dumb \
+    http_proxy=http://127.0.0.1:9 https_proxy=http://127.0.0.1:9 PGSSLMODE=require ORBIT_NET_NODE_NAME=mine \
     PIP_NO_INDEX=1 PIP_FIND_LINKS="$machine/wheels" \
     PYTEST_ADDOPTS='-p support.like_macos' TEST_ORBIT_NET_SEED="${TEST_ORBIT_NET_SEED:-2}" \
     sh -c "$command"

@@ -67,4 +67,4 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: bash .ci/run
       - if: github.event_name == 'schedule'
-        run: make wallets mutants connect-conformance python-pypy python-3.14t
+        run: make wallets mutants grpcio-pure connect-conformance python-pypy python-3.14t

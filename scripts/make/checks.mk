@@ -30,7 +30,7 @@ CHANGES := tests/releases/test_changes.py
 FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(CHANGES)), \
 	$(sort $(shell grep -rl --include='test_*.py' 'mark\.stress' tests)))
 # What a program prints on an older release changes only if the program is edited.
-RECENT_CHANGES := -k 'not 0.3.0 and not 0.4.0'
+RECENT_CHANGES := -k 'not 0.3.0 and not 0.4.0 and not 0.5.0'
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 LONGEST := tests/cluster/|test_default_keepalive
@@ -39,21 +39,31 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	$(addprefix tests/rpc/transport/,sockets/test_socket_stream.py sockets/test_loss.py security/test_tls.py) \
 	-k 'not (600 and trio or every_module)'
 
-.PHONY: test-all slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio grpclib \
-	conformance connect-conformance web-clients manual-layout web-channel windows
+.PHONY: test-all portable slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio grpclib \
+	grpcio-suite conformance connect-conformance web-clients manual-layout web-channel windows
 
 ## Longer checks (SHORT=1 shortens them as in CI):
 
 # Two targets run at a time, because each leaves a core idle now and then. Shared files are installed beforehand.
 # silence mostly waits, so it runs as a third.
 # The last targets run alone: they measure CPU time, or hold leases in real time.
-test-all: .venv-full/group-integrations .venv-sdks/installed .tools/datadog/installed node-tools go-programs ## run all of this section; SHORT=1 omits web-clients, Python 3.13 and 3.14
-	$(MAKE) -j3 $(SYNC) conformance sim-tx silence
-	$(MAKE) -j2 $(SYNC) -o dist/wheel -o node-tools -o go-programs slow upgrade floods interop grpcio grpclib python-3.12 python-3.15 \
-		python-pypy mutants sim-raft sim-actors pure eager $(call pick,threads,python-3.13 python-3.14 python-3.14t web-clients)
-	$(MAKE) -j2 $(SYNC) windows web-channel grpcio-pure
-	$(MAKE) costs connect-conformance wallets demo $(call pick,manual-layout)
-	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
+test-all: .venv/installed .venv-full/group-integrations .venv-sdks/installed .tools/datadog/installed node-tools go-programs ## run all of this section, and print each target's time
+	$(MAKE) -j3 $(SYNC) $(call timed,conformance sim-tx silence)
+	$(MAKE) -j2 $(SYNC) $(call timed,slow upgrade floods interop grpcio grpclib portable python-3.12 python-3.14 python-3.15 \
+		python-pypy sim-raft sim-actors pure eager $(call pick,threads,mutants python-3.13 python-3.14t web-clients))
+	$(MAKE) -j2 $(SYNC) $(call timed,windows web-channel grpcio-pure)
+	$(MAKE) $(call timed,costs connect-conformance wallets $(call pick,manual-layout,demo))
+	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) $(call timed,demo) DIRECTORY=etcd; else $(call without,etcd); fi
+
+timed = --no-print-directory $(addprefix timed-,$(1))
+# test-all has built what -o names. Two targets must not build it again at the same time.
+timed-%:
+	@started=$$(date +%s); $(MAKE) -o dist/wheel -o node-tools -o go-programs $*; status=$$?; \
+	echo "== make $*: $$(($$(date +%s) - started)) s"; exit $$status
+
+portable: .tools/wheels/ready ## run the README's commands without root, IPv6, /proc, GNU tools and more; needs root: ON=3.13
+	@sh scripts/portable.sh $(or $(ON),3.13) .tools/wheels; status=$$?; \
+	if [ $$status = 69 ]; then $(call without,root with BusyBox and micromamba); else exit $$status; fi
 
 slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the slow tier, without interop and stress tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=slow --list-quick=.venv-full/quick-cases \
@@ -74,7 +84,7 @@ costs: .venv-full/installed ## check the CPU time and memory that hostile input 
 	$(BIN)/pytest -q -m stress $(COSTS) $(call pick,-k 'not long_crowd and not (crowd_without and rows)')
 
 mutants: .venv-full/installed ## check that the simulations and crash tests find each injected bug
-	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(MUTANTS) $(call pick,--sample=12)
+	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(MUTANTS)
 
 sim-raft: LENGTH = --steps $(or $(STEPS),$(call pick,500000,1000000))
 sim-tx: LENGTH = --runs $(or $(RUNS),50)
@@ -97,7 +107,9 @@ python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the ol
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
 	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick $(SAMPLE_$*)); \
 	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py)
-SAMPLE_3.15 := --sample=2
+SAMPLE_3.12 := --sample=2
+SAMPLE_3.14 := --sample=4
+SAMPLE_3.15 := --sample=5
 SAMPLE_pypy := --sample=6
 
 threads: dist/wheel ## run the tests of threads on free-threaded Python
@@ -108,7 +120,7 @@ eager: .venv/ready ## run the quick tests on asyncio under its eager task factor
 	"$$python" -m venv --without-pip .venv-eager; \
 	$(PIP) --python .venv-eager install -q --no-compile --no-deps -r constraints.txt; \
 	$(PIP) --python .venv-eager install -q --no-deps --no-build-isolation --editable .; \
-	.venv-eager/bin/pytest -q -p support.eager --tier=quick -k asyncio
+	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick -k asyncio
 
 pure: .venv/installed dist/wheel ## check that the built wheel, and the environment of make test, need no compiled code
 	$(PURE)/python scripts/pure dist/*.whl .venv
@@ -119,10 +131,12 @@ interop: .venv-full/group-integrations node-tools ## test against other gRPC imp
 	$(BIN)/pytest $(PARALLEL) tests/interop --ignore=$(ADAPTER)
 
 grpcio-pure: ## run make grpcio with pure-Python protobuf behind our codec
-	PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python ORBIT_NET_PB2_CODEC=always $(MAKE) grpcio
+	PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python ORBIT_NET_PB2_CODEC=always $(MAKE) grpcio $(call pick,-o grpcio-suite)
 
-grpcio: .venv-full/installed .venv-sdks/installed ## test the grpcio adapter with grpcio's own tests, SDKs and real grpcio
+grpcio-suite: .venv-full/installed .venv-sdks/installed
 	$(BIN)/python scripts/grpcio_suite
+
+grpcio: .venv-full/installed .venv-sdks/installed grpcio-suite ## test the grpcio adapter with grpcio's own tests, SDKs and real grpcio
 	@$(call isolated,.venv-sdks/bin/pytest -q tests/grpcio_sdks)
 	$(BIN)/pytest -q $(ADAPTER)
 

@@ -14,7 +14,7 @@ from orbit_net._cluster.wal.record_log import RecordLog, Segment
 from orbit_net.errors import OrbitError
 from support.mutation import load_tests, mutate
 
-pytestmark = pytest.mark.stress
+pytestmark = pytest.mark.slow
 
 LOG = load_tests(Path(__file__).with_name("test_record_log.py"))
 
@@ -99,6 +99,13 @@ def copies(tmp_path):
     return lambda whole: shutil.copytree(whole, tmp_path / f"copy-{next(numbers)}")
 
 
+def test_every_wal_mutation_still_applies_to_the_source():
+    for _, *bug in MUTANTS.values():
+        with pytest.MonkeyPatch.context() as patch:
+            mutate(patch, *bug)  # fails if the text to replace is gone
+
+
+@pytest.mark.stress
 @pytest.mark.parametrize("name", MUTANTS)
 def test_wal_tests_detect_each_injected_bug(monkeypatch, tmp_path, copies, name):
     monkeypatch.setattr("orbit_net._cluster.wal.files._DATA_SYNC", lambda descriptor: None)

@@ -83,6 +83,13 @@ def test_actor_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch
         simulate(BUGS[name].seed, 20, static=BUGS[name].variant == STATIC)
 
 
+@pytest.mark.slow
+def test_every_actor_mutation_still_applies_to_the_source():
+    for bug in [*BUGS.values(), *DURABLE_BUGS.values()]:
+        with pytest.MonkeyPatch.context() as patch:
+            bug.inject(patch)  # fails if the text to replace is gone
+
+
 @pytest.mark.stress
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", BUGS)

@@ -91,6 +91,13 @@ def test_transaction_simulation_finds_an_injected_bug_at_its_recorded_seed(monke
         simulate(BUGS[name].seed)
 
 
+@pytest.mark.slow
+def test_every_transaction_mutation_still_applies_to_the_source():
+    for bug in BUGS.values():
+        with pytest.MonkeyPatch.context() as patch:
+            bug.inject(patch)  # fails if the text to replace is gone
+
+
 @pytest.mark.stress
 @pytest.mark.parametrize("name", BUGS)
 def test_transaction_simulation_finds_every_injected_bug(monkeypatch, name):
