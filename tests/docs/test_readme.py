@@ -69,6 +69,20 @@ def test_readme_example_runs_after_installing_into_an_empty_virtualenv(install_l
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not any(Path("/usr/lib").glob("python3*/EXTERNALLY-MANAGED")), reason="needs Debian's Python")
+def test_readme_first_commands_run_as_typed_on_debians_python(tmp_path, monkeypatch):
+    """Its pip installs only into a virtual environment, and it has no command ``python``."""
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    monkeypatch.setenv("PATH", "/usr/bin:/bin")
+    monkeypatch.setenv("PIP_CONSTRAINT", (ROOT / "constraints.txt").as_uri())
+    project = copy_of_project(tmp_path)
+    shutil.copytree(ROOT / "docs" / "examples", project / "docs" / "examples")
+    commands = README.partition("```sh\n")[2].partition("\nmake ")[0]
+    assert "transports.py" in commands
+    run(["sh", "-ec", commands], project)
+
+
+@pytest.mark.slow
 @pytest.mark.windows
 def test_readme_hello_runs_in_this_environment(tmp_path):
     run_hello(PROGRAMS, tmp_path)
