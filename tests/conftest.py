@@ -6,6 +6,7 @@ a failure. The library's jitter is seeded too; ``TEST_ORBIT_NET_SEED`` changes t
 
 import gc
 import os
+import re
 import sys
 import tempfile
 from inspect import isfunction
@@ -22,6 +23,11 @@ from support.seeding import SEED, seed_randomness
 CPYTHON = sys.implementation.name == "cpython"
 MAX_SOCKET_FOLDER = 80
 """The longest path, in bytes, that leaves room for the name of a socket."""
+SHELL_SETTINGS = re.compile(
+    r"COLUMNS|LINES|TERM|COLORTERM|FORCE_COLOR|NO_COLOR|TTY_\w+|NOTIFY_SOCKET|WATCHDOG_\w+"
+    r"|PG(?!BOUNCER)[A-Z]+|OTEL_\w+|GRPC_\w+|grpc_proxy|ORBIT_NET_(?!PB2_CODEC)\w+"
+)
+"""The variables of a user's shell that would configure the code under test. The exceptions configure the tests."""
 
 collect_ignore = ["grpcio_sdks", "grpclib_sdks", "web_clients"]  # each needs its own environment and network namespace
 pytest_plugins = ["support.skips", "support.tiers"]
@@ -37,6 +43,12 @@ def pytest_addoption(parser):
         action="store_true",
         help="rewrite the Raft transcripts, the generated parts of pages and the API lists",
     )
+
+
+def pytest_sessionstart():
+    for name in list(os.environ):
+        if SHELL_SETTINGS.fullmatch(name):
+            del os.environ[name]
 
 
 def pytest_report_header():
@@ -109,6 +121,18 @@ def site(tmp_path_factory):
     from support.certificates import Site
 
     return Site(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture
+def free_tcp_port():
+    """A port of 127.0.0.1 that refuses connections.
+
+    anyio's fixture of this name never returns if IPv6 is disabled. A socket that is merely bound is no substitute:
+    macOS leaves connections to it unanswered.
+    """
+    from support.etcd_server import free_ports
+
+    return free_ports(1)[0]
 
 
 @pytest.fixture

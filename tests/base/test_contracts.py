@@ -75,7 +75,9 @@ DEFERRING = [coroutine, generator, async_generator, partial(coroutine), AsyncCal
 
 
 def made(base=object, **methods):
-    return type("Mine", (base,), methods)()
+    # Python 3.13 warns about a bare partial in a class, and 3.14 binds it as a method.
+    partials = {name: staticmethod(method) for name, method in methods.items() if isinstance(method, partial)}
+    return type("Mine", (base,), methods | partials)()
 
 
 class Machine:

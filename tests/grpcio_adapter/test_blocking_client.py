@@ -5,7 +5,6 @@ import inspect
 import pickle
 import queue
 import random
-import socket
 import threading
 from contextvars import ContextVar
 
@@ -180,17 +179,15 @@ def test_interceptors_change_requests_and_see_outcomes(grpc, channel):
         next(intercepted.stream_stream(CHAT)(iter([])))
 
 
-def test_channel_ready_future_resolves_after_failed_connection_attempts(grpc):
+def test_channel_ready_future_resolves_after_failed_connection_attempts(grpc, free_tcp_port):
     states = queue.SimpleQueue()
-    with socket.socket() as reserved, sync.Server([Echo()], codec=RawCodec()) as server:
-        reserved.bind(("127.0.0.1", 0))
-        target = f"127.0.0.1:{reserved.getsockname()[1]}"
+    with sync.Server([Echo()], codec=RawCodec()) as server:
+        target = f"127.0.0.1:{free_tcp_port}"
         with grpc.insecure_channel(target, [("grpc.max_reconnect_backoff_ms", 10)]) as channel:
             channel.subscribe(states.put)
             ready = grpc.channel_ready_future(channel)
             while states.get() is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
                 assert not ready.done()
-            reserved.close()
             server.listen(target)
             assert ready.result(30) is None
 

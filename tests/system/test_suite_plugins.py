@@ -144,6 +144,38 @@ def test_seeding_the_library_leaves_other_random_generators_unseeded():
     assert drawn("a", Random) != drawn("a", Random)
 
 
+INPUTS = """
+import pytest
+from hypothesis import given, strategies
+from orbit_net.server import Server
+
+@pytest.mark.parametrize("a", range(6))
+@pytest.mark.parametrize("b", range(6))
+def test_sampled(a, b):
+    print("input", a, b, Server([])._random.random())
+
+@pytest.mark.parametrize("a", range(2))
+@given(strategies.integers())
+def test_property(a, number):
+    print("input", a, number)
+"""
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_moving_a_file_changes_neither_its_quick_cases_nor_their_inputs(tmp_path):
+    def inputs(path):
+        path.parent.mkdir()
+        path.write_text(INPUTS, "utf-8")
+        done = run_pytest(tmp_path, "-p", "conftest", "-p", "hypothesispytest", "--tier=quick", "-s", str(path))
+        assert done.returncode == 0, done.stdout + done.stderr
+        return re.findall(r"input .*", done.stdout)
+
+    before = inputs(tmp_path / "here" / "test_before.py")
+    assert len(before) > 100
+    assert inputs(tmp_path / "there" / "test_after.py") == before
+
+
 TESTS = Path(__file__).parents[1]
 DEADLINES = {"fail_after", "move_on_after", "fail_at", "move_on_at"}
 

@@ -17,6 +17,7 @@ from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto, SnapshotC
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.raft import DurableStorage, Membership, RaftConfig
 from orbit_net.status import Status
+from support.machine import needs_proc
 from support.raftmembers import CONFIG, running
 from support.settle import until
 from support.timeouts import HANG
@@ -66,6 +67,7 @@ async def refusal(call):
 
 
 @pytest.mark.slow
+@needs_proc
 async def test_incoming_snapshot_is_spooled_to_disk_and_a_second_one_is_rejected(tmp_path):
     async with node(tmp_path) as (member, stub, options):
         names, more = sorted(os.listdir(tmp_path)), anyio.Event()
@@ -96,6 +98,7 @@ async def test_incoming_snapshot_is_spooled_to_disk_and_a_second_one_is_rejected
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["cancelled", "too large", "silent", "no room"])
+@needs_proc
 async def test_aborted_snapshot_transfer_leaves_no_temporary_file(tmp_path, monkeypatch, end):
     monkeypatch.setattr(snapshot_intake, "_SILENCE", 0.2 if end == "silent" else HANG)
     written = ReceivedState.write

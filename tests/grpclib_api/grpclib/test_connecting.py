@@ -1,9 +1,7 @@
 """Connecting early, overrides of connecting, proxies, several hosts, and streams that outlive their handlers."""
 
 import asyncio
-import socket
 import ssl
-import sys
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from unittest import mock
@@ -20,6 +18,7 @@ from orbit_net.grpclib.server import Server
 from orbit_net.grpclib.testing import ChannelFor
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Note
 from support.connect_proxy import proxy
+from support.machine import needs_loopback_range
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.anyio]
@@ -59,13 +58,6 @@ async def serving(kind=Server, **options):
 
 async def store(channel, text="secret", **options):
     return (await UnaryUnaryMethod(channel, "/demo.Vault/Store", Note, Note)(Note(service=text), **options)).service
-
-
-@pytest.fixture
-def unused_port():
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        yield unused.getsockname()[1]
 
 
 class Idle(Channel):
@@ -109,8 +101,8 @@ async def test_channel_connects_early_and_again_after_its_connection_is_closed(k
 
 
 @pytest.mark.parametrize("kind", [Channel, Idle])
-async def test_refused_connection_raises_the_same_errors_with_and_without_an_override(kind, unused_port):
-    async with kind(port=unused_port) as channel:
+async def test_refused_connection_raises_the_same_errors_with_and_without_an_override(kind, free_tcp_port):
+    async with kind(port=free_tcp_port) as channel:
         with pytest.raises(ConnectionRefusedError):
             await channel.__connect__()
         with pytest.raises(ConnectionRefusedError) as caught:
@@ -208,12 +200,12 @@ async def test_channel_for_ignores_a_patch_that_forbids_connecting():
             assert await store(channel) == "secret"
 
 
-async def test_deadline_ends_an_override_that_hangs(unused_port):
+async def test_deadline_ends_an_override_that_hangs(free_tcp_port):
     class Hanging(Channel):
         async def _create_connection(self):
             await anyio.sleep_forever()
 
-    async with Hanging(port=unused_port) as channel:
+    async with Hanging(port=free_tcp_port) as channel:
         with pytest.raises(TimeoutError):
             await store(channel, timeout=0.001)
 
@@ -262,14 +254,14 @@ async def test_protocol_of_grpclib_is_rejected_before_connecting():
     assert not vault.streams
 
 
-async def test_override_in_a_subclass_of_grpclibs_own_channel_runs_or_is_rejected(unused_port):
+async def test_override_in_a_subclass_of_grpclibs_own_channel_runs_or_is_rejected(free_tcp_port):
     class Theirs(grpclib.client.Channel):
         async def _create_connection(self):
             raise PermissionError
 
     with pytest.raises(ConfigurationError, match="list it first"):
         type("Hidden", (Channel, Theirs), {})()
-    async with type("Mixed", (Theirs, Channel), {})(port=unused_port) as channel:
+    async with type("Mixed", (Theirs, Channel), {})(port=free_tcp_port) as channel:
         with pytest.raises(PermissionError):
             await store(channel)
 
@@ -281,10 +273,10 @@ async def test_wrapped_channel_rejects_an_override_that_it_cannot_run():
 
 
 @pytest.mark.parametrize("kind", [Channel, Idle])
-async def test_attributes_assigned_after_the_constructor_are_used(kind, unused_port, monkeypatch):
+async def test_attributes_assigned_after_the_constructor_are_used(kind, free_tcp_port, monkeypatch):
     monkeypatch.setattr(client, "USER_AGENT", "mine/1")
     async with serving() as (vault, port):
-        channel = kind(port=unused_port)
+        channel = kind(port=free_tcp_port)
         channel._port, channel._authority = port, "vault.test"
         async with channel:
             await store(channel)
@@ -300,7 +292,7 @@ async def test_channel_connects_through_its_proxy(kind):
         assert len(tunnel.asked) == 1
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has all of 127/8 as loopback")
+@needs_loopback_range
 async def test_server_listens_on_several_hosts():
     async with Server([Vault()]) as server:
         with pytest.raises(ValueError, match="empty"):

@@ -12,6 +12,7 @@ import pytest
 
 from orbit_net.grpclib.client import Channel
 from support.loops import NEEDS_UVLOOP
+from support.machine import needs_abstract_sockets
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
@@ -21,7 +22,7 @@ PROGRAMS = sorted(path.stem for path in (HERE / "programs").glob("*.py"))
 NEEDS_PROTOC = "betterproto_stubs"
 MARKS = {
     NEEDS_PROTOC: pytest.mark.slow,
-    "mistakes": pytest.mark.posix("SIGUSR1"),
+    "mistakes": [pytest.mark.posix("SIGUSR1"), needs_abstract_sockets],
     "own_codec": pytest.mark.posix("Unix sockets"),
 }
 LOOPS = ["asyncio", "trio"]

@@ -147,7 +147,7 @@ def options(connection):
     return (
         bool(raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)),
         bool(raw.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)),
-        raw.getsockopt(socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", 4)),
+        raw.getsockopt(socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", None) or socket.TCP_KEEPALIVE),
     )
 
 

@@ -11,6 +11,7 @@ from orbit_net.errors import RpcError
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
+from support.machine import needs_abstract_sockets, needs_ipv6
 from support.memory import in_memory
 
 pytestmark = pytest.mark.anyio
@@ -47,15 +48,15 @@ async def over(kind, socket_folder):
     params=[
         "tcp",
         "name",
-        "ipv6",
+        pytest.param("ipv6", marks=needs_ipv6),
         pytest.param("unix", marks=pytest.mark.posix("Unix sockets")),
-        pytest.param("abstract", marks=pytest.mark.posix("Unix sockets")),
+        pytest.param("abstract", marks=needs_abstract_sockets),
         "memory",
     ]
 )
-async def link(request, tmp_path):
+async def link(request, socket_folder):
     """A channel to a server over each transport: ``(kind, server, channel, stub)``."""
-    async with over(request.param, tmp_path) as (server, channel, stub):
+    async with over(request.param, socket_folder) as (server, channel, stub):
         yield request.param, server, channel, stub
 
 

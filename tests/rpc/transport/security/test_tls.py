@@ -20,6 +20,7 @@ from orbit_net.server import Server
 from support import x509
 from support.certificates import DAY, HOSTS, NOW, Authority, Pair
 from support.echo import Echo, EchoStub, RawCodec
+from support.machine import needs_descriptor_paths
 from support.memory import HANG
 from support.platforms import WINDOWS
 from support.settle import until
@@ -206,7 +207,10 @@ async def outcome(server_tls, client_tls):
         return await call(target, client_tls)
 
 
-@pytest.fixture(params=["windows"] if WINDOWS else ["linux", "macos", "without /dev/fd"])
+WITH_DEV_FD = [pytest.param(name, marks=needs_descriptor_paths) for name in ("linux", "macos")]
+
+
+@pytest.fixture(params=["windows"] if WINDOWS else [*WITH_DEV_FD, "without /dev/fd"])
 def platform(request, monkeypatch, tmp_path):
     """Hide what the platform lacks, and put temporary files into ``tmp_path``."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))

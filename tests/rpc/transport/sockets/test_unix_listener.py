@@ -16,6 +16,7 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.net import UnixAddress, listen
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
+from support.machine import needs_abstract_sockets
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.posix("Unix sockets")]
 
@@ -180,6 +181,7 @@ async def test_exactly_one_concurrent_listener_replaces_a_stale_socket(socket_fo
         assert not path.exists()
 
 
+@needs_abstract_sockets
 async def test_abstract_unix_socket_serves_calls_and_rejects_a_second_listener(socket_folder):
     name = f"unix-abstract:{socket_folder}"
     async with Server([Echo()], codec=RawCodec()) as first, Server([Echo()]) as second:
