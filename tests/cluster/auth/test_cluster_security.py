@@ -15,6 +15,7 @@ from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.echo import Echo
+from support.machine import needs_ipv6
 
 pytestmark = pytest.mark.once
 
@@ -207,7 +208,10 @@ def test_cluster_security_repr_hides_the_secrets():
 
 
 @pytest.mark.anyio
-@pytest.mark.parametrize(("address", "warned"), [("127.0.0.1:0", False), ("[::1]:0", False), ("0.0.0.0:0", True)])
+@pytest.mark.parametrize(
+    ("address", "warned"),
+    [("127.0.0.1:0", False), pytest.param("[::1]:0", False, marks=needs_ipv6), ("0.0.0.0:0", True)],
+)
 async def test_server_warns_of_unauthenticated_services_only_on_non_loopback_addresses(address, warned, caplog):
     service = Echo()
     service.exposed = "they may say it back"
