@@ -115,7 +115,7 @@ def _check_target(here: LoopThread | None, target: str) -> None:
     """
     for loop in running.copy():
         for resource in loop.resources.copy() if here is None or loop.is_blocked_by(here) else ():
-            if any(_may_reach(target, served) for served in getattr(resource, "_addresses", ())):
+            if any(_may_reach(target, served) for served in getattr(resource, "addresses", ())):
                 raise ConfigurationError(
                     f"a blocking call to {target} cannot be made in the event loop that runs its server, where async "
                     "handlers and some finalizers run; make it in another thread, or await orbit_net.client"
