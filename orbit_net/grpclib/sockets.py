@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import sys
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._rpc.transport.sockets.binding import NO_SUCH_FAMILY, BindOptions, Endpoint, bind_endpoints, endpoints_of
 from orbit_net.net import TcpAddress, UnixAddress
 
 if TYPE_CHECKING:
@@ -48,30 +51,30 @@ async def bound(
 
     Raises :class:`OSError` if an address cannot be bound, after closing the sockets already opened.
     """
-    found = []
-    for name in [host] if host is None or isinstance(host, str | bytes) else host:
-        found += await anyio.getaddrinfo(name or None, port or 0, family=family, type=socket.SOCK_STREAM, flags=flags)
-    if not found:
+    names = [host] if host is None or isinstance(host, str | bytes) else list(host)
+    if not names:
         raise ValueError("cannot start the server: the list of hosts is empty")
-    reuse_address = os.name == "posix" and sys.platform != "cygwin" if reuse_address is None else reuse_address
+    if reuse_address is None:
+        reuse_address = os.name == "posix" and sys.platform != "cygwin"
+    options = BindOptions(backlog=backlog, reuse_address=reuse_address, reuse_port=bool(reuse_port))
     sockets: list[socket.socket] = []
-    try:
-        for kind, _, _, _, address in dict.fromkeys(found):
+    seen: set[Endpoint] = set()
+    with ExitStack() as opened:
+        for name in names:
+            found = await anyio.getaddrinfo(
+                name or None, port or 0, family=family, type=socket.SOCK_STREAM, flags=flags
+            )
+            endpoints = [endpoint for endpoint in endpoints_of(found) if endpoint not in seen]
+            if not endpoints:
+                continue
+            seen.update(endpoints)
+            number = found[0][4][1]  # the port may have been given as a string
             try:
-                raw = socket.socket(kind, socket.SOCK_STREAM)
-            except OSError:
-                continue  # a family that the system knows by name only
-            sockets.append(raw)
-            if reuse_address:
-                raw.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if reuse_port:
-                raw.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            if kind == socket.AF_INET6:
-                raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            raw.bind(address)
-            raw.listen(backlog)
-    except BaseException:
-        for raw in sockets:
-            raw.close()
-        raise
+                sockets += map(opened.enter_context, bind_endpoints(endpoints, number, options))
+            except OSError as error:
+                if error.errno not in NO_SUCH_FAMILY:
+                    raise
+        opened.pop_all()
+    if not sockets:
+        raise OSError(errno.EAFNOSUPPORT, f"cannot listen on {host!r}: its address family is not available")
     return sockets

@@ -14,6 +14,7 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.server.acceptor import Acceptor
+from orbit_net._rpc.transport.sockets.binding import is_ipv6_wildcard, warn_of_wildcard
 from orbit_net._rpc.transport.sockets.loss import LOST
 from orbit_net._rpc.transport.sockets.socket import close_stream
 from orbit_net.errors import ConfigurationError
@@ -63,6 +64,8 @@ class HttpPage(Openable):
         self._bind_loop()
         self._tasks.check_new()
         listeners, targets = await listen(self._where)
+        if is_ipv6_wildcard(self._where):
+            warn_of_wildcard(targets[0])
         await self._tasks.open()
         self._tasks.start_soon(self._guard)
         for listener in listeners:

@@ -66,6 +66,7 @@ class Acceptor:
         self._serve = serve
         self._on_idle = on_idle
         self._accepting: dict[Listener[Any], anyio.CancelScope] = {}
+        self._releasing: dict[Listener[Any], anyio.Event] = {}
         self._tasks: Tasks | None = None
         self._failing = LogRateLimiter(OUTAGE)
 
@@ -97,6 +98,16 @@ class Acceptor:
             else:
                 scope.cancel()
         self._accepting.clear()
+
+    async def release(self, listener: Listener[Any]) -> None:
+        """Close one socket listener as :meth:`stop` does, and wait until its address is free."""
+        scope = self._accepting.pop(listener, None)
+        if scope is None:
+            return
+        released = self._releasing[listener] = anyio.Event()
+        self.busy += 1
+        scope.cancel()
+        await released.wait()
 
     # --- socket listeners ---
 
@@ -137,6 +148,8 @@ class Acceptor:
             self.listening -= 1
             with anyio.CancelScope(shield=True):
                 await listener.aclose()
+            if listener in self._releasing:
+                self._releasing.pop(listener).set()
             if listener not in self._accepting:
                 self._done()
 

@@ -291,7 +291,7 @@ async def test_accept_errors_are_survived(caplog, monkeypatch):
 
     from support.memory import memory_pair
 
-    module = importlib.import_module("orbit_net._rpc.server.server")
+    module = importlib.import_module("orbit_net._rpc.server.addresses")
     monkeypatch.setattr("orbit_net._rpc.server.acceptor._BACKOFF", 0.01)
     ours, theirs = memory_pair()
 

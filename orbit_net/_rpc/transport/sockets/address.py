@@ -79,6 +79,15 @@ class UnixAddress:
 Address = TcpAddress | UnixAddress
 
 
+class ExplicitIpv6(str):
+    """The wildcard host of ``ipv6:[::]:port``, which never falls back to IPv4.
+
+    The mark is on the host, because the fields of :class:`TcpAddress` are public.
+    """
+
+    __slots__ = ()
+
+
 def split_scheme(target: str) -> tuple[str, str]:
     """Split a target at its first colon into a lower-case scheme and the rest; ``("", target)`` without a colon.
 
@@ -115,7 +124,11 @@ def parse_target(target: str) -> Address:
 
 def parse_address(address: str) -> Address:
     """Return the address that a server listens on. The port is required; 0 lets the system choose."""
-    return _parse(address, None)
+    parsed = _parse(address, None)
+    has_ipv6_scheme = split_scheme(address)[0] == "ipv6"
+    if has_ipv6_scheme and isinstance(parsed, TcpAddress) and ipaddress.ip_address(parsed.host).is_unspecified:
+        return TcpAddress(ExplicitIpv6(parsed.host), parsed.port)
+    return parsed
 
 
 def _parse(target: str, default_port: int | None) -> Address:

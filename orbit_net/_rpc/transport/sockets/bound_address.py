@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-import errno
-import socket
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress, parse_address
+from orbit_net._rpc.transport.sockets.binding import BindOptions, bind_blocking
 from orbit_net._rpc.transport.sockets.socket import adopt, check_reuse_port, need_sockets
 from orbit_net._rpc.transport.sockets.unix_listener import SocketFile, UnixListener, bind_unix
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from anyio.abc import Listener, SocketStream
-
-_NO_SUCH_ADDRESS: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
-"""Errors for an address that this host lacks, such as ``::1`` where IPv6 is off."""
-_ATTEMPTS: Final = 5
-"""Ephemeral ports to try: one that is free on a host's first address may be in use on its second."""
 
 
 @set_module("orbit_net.server")
@@ -29,7 +23,7 @@ class BoundAddress:
     until then. ``[::]`` accepts IPv4 too. As a context manager, it closes on exit unless a server has taken it.
 
     Args:
-        address: Where to listen, as for :meth:`Server.listen`. Looking up a host name blocks.
+        address: Where to listen, as for :meth:`Server.listen`, except for ``*``. Looking up a host name blocks.
         reuse_port: Set SO_REUSEPORT.
         backlog: The length of the accept queue.
 
@@ -53,7 +47,7 @@ class BoundAddress:
                 raw, self._file = bind_unix(where.path, backlog=backlog)
                 self._sockets = [raw]
             else:
-                self._sockets = _bind_tcp(where, reuse_port, backlog)
+                self._sockets = bind_blocking(where, BindOptions(backlog=backlog, reuse_port=reuse_port))
                 self.port = self._sockets[0].getsockname()[1]
                 self.targets = [str(TcpAddress(*raw.getsockname()[:2])) for raw in self._sockets]
         except (OSError, ValueError) as error:
@@ -82,56 +76,3 @@ class BoundAddress:
 
     def __repr__(self) -> str:
         return f"<BoundAddress {', '.join(self.targets)}>"
-
-
-def _bind_tcp(address: TcpAddress, reuse_port: bool, backlog: int) -> list[socket.socket]:
-    for _ in range(_ATTEMPTS - 1 if address.port == 0 else 0):
-        try:
-            return _bind_all(address, reuse_port, backlog)
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-    return _bind_all(address, reuse_port, backlog)
-
-
-def _bind_all(address: TcpAddress, reuse_port: bool, backlog: int) -> list[socket.socket]:
-    """Listen on one port of each address of the host that this machine has."""
-    if address.host == "::" and not socket.has_dualstack_ipv6():
-        address = TcpAddress("0.0.0.0", address.port)
-    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    sockets: list[socket.socket] = []
-    port, missing = address.port, OSError("the host has no address")
-    try:
-        for family, (host, _, *rest) in dict.fromkeys((each[0], each[4]) for each in found):
-            try:
-                sockets.append(_listening(family, (host, port, *rest), reuse_port, backlog))
-            except OSError as error:
-                if error.errno not in _NO_SUCH_ADDRESS:
-                    raise
-                missing = error
-            else:
-                port = sockets[0].getsockname()[1]
-    except BaseException:
-        for raw in sockets:
-            raw.close()
-        raise
-    if not sockets:
-        raise missing
-    return sockets
-
-
-def _listening(family: int, address: tuple[object, ...], reuse_port: bool, backlog: int) -> socket.socket:
-    raw = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        # On Windows, SO_REUSEADDR would let another program take the port.
-        raw.setsockopt(socket.SOL_SOCKET, getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR), 1)
-        if reuse_port:
-            raw.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        if family == socket.AF_INET6:
-            raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        raw.bind(address)
-        raw.listen(backlog)
-    except BaseException:
-        raw.close()
-        raise
-    return raw

@@ -13,6 +13,7 @@ from anyio.abc import SocketAttribute
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress
+from orbit_net._rpc.transport.sockets.binding import is_ipv6_wildcard, warn_of_wildcard
 from orbit_net._rpc.transport.sockets.socket import listen
 
 if TYPE_CHECKING:
@@ -65,6 +66,8 @@ class SharedAddress:
         """Listen on ``address``. Raises :class:`ConfigurationError` if it is in use."""
         # Bind exclusively first, or two programs with SO_REUSEPORT would silently share each other's calls.
         listeners, targets = await listen(address, backlog=backlog)
+        if is_ipv6_wildcard(address):
+            warn_of_wildcard(targets[0])
         sockets = _sockets_of(listeners)
         if not isinstance(address, TcpAddress) or not _SPREADS:
             return cls([sockets] * processes, targets, listeners)

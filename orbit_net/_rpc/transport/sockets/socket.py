@@ -18,6 +18,7 @@ from orbit_net._base.aio.threads import has_own_executor, run_apart, run_lookup
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.sockets.binding import WILDCARDS, BindOptions, bind, bind_endpoints, needs_ipv4_fallback
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._rpc.transport.sockets.loss import LOST
 from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
@@ -201,14 +202,6 @@ async def _address_info(address: TcpAddress, keep: Callable[[list[TcpAddress]], 
     return await run_apart(ask)
 
 
-def _reason(error: OSError) -> str:
-    """Return the text of the first real cause: anyio groups the failures of several addresses."""
-    cause: BaseException | None = error.__cause__ if error.errno is None else None
-    while isinstance(cause, BaseExceptionGroup):
-        cause = cause.exceptions[0]
-    return str(cause or error)
-
-
 def check_reuse_port(address: Address, *, reuse_port: bool) -> None:
     """Raise :class:`ConfigurationError` if ``reuse_port`` is set and SO_REUSEPORT cannot apply to ``address``."""
     if reuse_port and isinstance(address, UnixAddress):
@@ -224,21 +217,34 @@ async def listen(
 
     A stale Unix socket file is replaced, and ours is removed on close. ``reuse_port`` sets SO_REUSEPORT. Raises
     :class:`ConfigurationError` if the address cannot be bound.
+
+    The host ``*`` means all addresses of both families. ``[::]`` accepts only IPv6, unless the machine's network has no
+    IPv6: it then accepts IPv4 too, and its bound address is ``0.0.0.0``.
     """
+    return await open_listeners(address, backlog=backlog, reuse_port=reuse_port, may_fall_back=True)
+
+
+async def open_listeners(
+    address: Address, *, backlog: int, reuse_port: bool, may_fall_back: bool
+) -> tuple[list[Listener[SocketStream]], list[str]]:
+    """Like :func:`listen`, but ``[::]`` falls back to IPv4 only with ``may_fall_back``."""
     check_reuse_port(address, reuse_port=reuse_port)
     try:
         need_sockets(address)
         if isinstance(address, UnixAddress):
             return [await listen_unix(address.path, backlog=backlog)], [str(address)]
-        tcp = await anyio.create_tcp_listener(
-            local_host=address.host, local_port=address.port, backlog=backlog, reuse_port=reuse_port
-        )
-    except OSError as error:
-        raise ConfigurationError(f"cannot listen on {address}: {_reason(error)}") from error
-    except ValueError as error:  # an invalid path
+        options = BindOptions(backlog=backlog, reuse_port=reuse_port)
+        falls_back = may_fall_back and await needs_ipv4_fallback(address)
+        if falls_back:
+            sockets = bind_endpoints(WILDCARDS, address.port, options)
+        else:
+            sockets = await bind(address, options)
+    except (OSError, ValueError) as error:  # the latter for an invalid path or name
         raise ConfigurationError(f"cannot listen on {address}: {error}") from error
-    parts: Sequence[Listener[SocketStream]] = getattr(tcp, "listeners", [tcp])
-    return list(parts), targets_of(address, parts)
+    listeners = await adopt(sockets)
+    # Programs expect one target for an IP address, and the IPv6 socket of a fallback may be unreachable.
+    reachable = listeners[:1] if falls_back else listeners
+    return listeners, targets_of(address, reachable)
 
 
 async def adopt(sockets: Iterable[_socket.socket]) -> list[Listener[SocketStream]]:
