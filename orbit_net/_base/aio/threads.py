@@ -1,10 +1,10 @@
-"""Runs the blocking steps of a call, such as a name lookup, also while the interpreter exits."""
+"""Runs blocking steps in threads. Those of a call, such as a name lookup, also run while the interpreter exits."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from contextvars import copy_context
-from threading import Thread
+from threading import Lock, Thread
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio.to_thread
@@ -19,6 +19,8 @@ Result = TypeVar("Result")
 
 _MAX_THREADS: Final = 64
 """Threads of :func:`run_apart` that the tasks of one event loop wait for."""
+_FINISH_TIMEOUT: Final = 10.0
+"""Seconds that :func:`run_to_completion` delays asyncio's cancellation: enough for a slow disk, but not a hung one."""
 _slots: Final[RunVar[anyio.Semaphore]] = RunVar("slots")
 has_own_executor: Final[RunVar[bool]] = RunVar("has_own_executor", False)
 """Whether the running event loop and its default executor are those of the blocking API."""
@@ -54,6 +56,31 @@ async def run_apart(function: Callable[[], Result]) -> Result:
     if errors:
         raise errors.pop()
     return results[0]
+
+
+async def run_to_completion(function: Callable[..., Result], *args: object) -> Result:
+    """Call a function that writes files in a worker thread. Cancellation waits for it, or keeps it from starting.
+
+    anyio waits only if a cancel scope is the cause. After ``asyncio.timeout()`` or Ctrl-C it abandons the thread, which
+    would then create and lock files after their owner has closed.
+    """
+    running = Lock()
+
+    def run() -> Result:
+        if not running.acquire(blocking=False):
+            raise RuntimeError("the caller was cancelled before its thread started")
+        try:
+            return function(*args)
+        finally:
+            running.release()
+
+    try:
+        return await anyio.to_thread.run_sync(run)
+    except anyio.get_cancelled_exc_class():
+        if not running.acquire(blocking=False):
+            with anyio.CancelScope(shield=True):
+                await run_apart(lambda: running.acquire(timeout=_FINISH_TIMEOUT))
+        raise
 
 
 async def run_blocking(function: Callable[[], Result]) -> Result:

@@ -14,6 +14,7 @@ from anyio import to_thread
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.home_record import Record
@@ -134,7 +135,7 @@ class HomeDirectory:
         if has_log:
             await transactions.open()
         if self._store is not None:
-            self.core.record = await to_thread.run_sync(self._store.load)
+            self.core.record = await run_to_completion(self._store.load)
         if self.core.record.restoring:
             raise StorageError(
                 "node.data holds an unfinished restore: empty the folder and run 'orbit-net snapshot restore' again"

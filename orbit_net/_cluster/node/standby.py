@@ -22,6 +22,7 @@ from anyio import to_thread
 
 from orbit_net._base.aio.lifecycle import close_in_turn, detach_from_root
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._cluster.home_record import Record, encode_homes
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.wal import LocalFiles, RecordLog
@@ -164,7 +165,7 @@ class Standby(Feature):
         await self._owner.open()
         if self._built is None and (folder := self._parts.config.folder) is not None:
             self._logs = UnusedLogs(Path(folder))
-            if not await to_thread.run_sync(self._logs.open):
+            if not await run_to_completion(self._logs.open):
                 self._logs = None
                 await self.load()
         if self._built is not None and self._logs is None:

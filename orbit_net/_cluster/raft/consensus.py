@@ -7,13 +7,13 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 import anyio
-from anyio import to_thread
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
@@ -205,7 +205,7 @@ class RaftConsensus(Openable):
         implements("transport", transport, "a RaftTransport", _TRANSPORT)
         load = partial(recover, config=self.config.in_ticks(), random=self._random)
         storage = adapted(self.storage)
-        core = await to_thread.run_sync(load, str(self.node_id), self._first, storage, self._state_machine)
+        core = await run_to_completion(load, str(self.node_id), self._first, storage, self._state_machine)
         router = self._router = MessageRouter(str(self.node_id), self.replies, transport)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self.recognition.begin(self._driver, router.reaches)

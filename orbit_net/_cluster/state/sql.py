@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from queue import Empty, SimpleQueue
-from threading import Lock
+from threading import Event, Lock
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.state.store import Write
 
 Result = TypeVar("Result")
+
+_log: Final = logging.getLogger("orbit_net.node")
 
 
 class NotConfirmed(StorageError):
@@ -102,7 +105,6 @@ class _Pool:
     def __init__(self, name: str, connect: Callable[[], Session], size: int, timeout: float) -> None:
         self._name = name
         self._connect = connect
-        self._size = size
         self._timeout = timeout
         self._limiter = anyio.CapacityLimiter(size)
         self._permits: SimpleQueue[None] = SimpleQueue()
@@ -111,6 +113,11 @@ class _Pool:
             self._permits.put(None)
         self._lock = Lock()
         self._idle: list[Session] = []
+        self._working = 0
+        """Threads that may be using the database, including those whose callers have left."""
+        self._closed = False
+        self._drained = Event()
+        """Set once the pool is closed and no thread is working."""
 
     async def run(
         self, work: Callable[[Session], Result], attempt: _Attempt | None = None, *, retry: bool = True
@@ -131,10 +138,14 @@ class _Pool:
             self._permits.get(timeout=max(attempt.deadline - monotonic(), 0))
         except Empty:
             raise StorageError(self._timed_out(attempt)) from None
+        with self._lock:
+            self._working += 1
         try:
             earlier = ""
             while True:
                 with self._lock:
+                    if self._closed:
+                        break
                     idle = self._idle.pop() if self._idle else None
                 try:
                     attempt.stage = f"connecting{earlier}"
@@ -153,6 +164,11 @@ class _Pool:
                         raise
         finally:
             self._permits.put(None)
+            with self._lock:
+                self._working -= 1
+                if self._closed and not self._working:
+                    self._drained.set()
+        raise StorageError(f"{self._name} was closed")
 
     def _use(self, session: Session, work: Callable[[Session], Result]) -> Result:
         is_usable = False
@@ -165,7 +181,7 @@ class _Pool:
             raise Rejected(f"{self._name} cannot store or return a value: {type(error).__name__}") from None
         finally:
             with self._lock:
-                if is_kept := is_usable and len(self._idle) < self._size:
+                if is_kept := is_usable and not self._closed:
                     self._idle.append(session)
             if not is_kept:
                 session.close()
@@ -174,13 +190,31 @@ class _Pool:
     def _timed_out(self, attempt: _Attempt) -> str:
         return f"a request to {self._name} timed out after {self._timeout:g} s while {attempt.stage}"
 
-    async def aclose(self) -> None:
-        """Close the idle connections. Those in use are closed by their threads."""
+    async def aclose(self, *, wait: bool) -> None:
+        """Close the idle connections, within the timeout. Those in use are closed by their threads.
+
+        With ``wait``, also wait for those threads.
+        """
         with self._lock:
-            idle, self._idle, self._size = self._idle, [], 0
-        if idle:
-            with anyio.move_on_after(self._timeout, shield=True):
-                await to_thread.run_sync(_close_all, idle, abandon_on_cancel=True)
+            if self._closed:
+                return
+            self._closed = True
+            idle, self._idle = self._idle, []
+            must_wait = wait and self._working > 0
+        if not idle and not must_wait:
+            return
+
+        def close() -> None:
+            # First, because SQLite removes its write-ahead log only if one connection is the last to close.
+            if must_wait:
+                self._drained.wait(self._timeout)
+            _close_all(idle)
+
+        with anyio.move_on_after(self._timeout, shield=True):
+            # With its own limiter, because the application's jobs may have exhausted the default one.
+            await to_thread.run_sync(close, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
+        if must_wait and not self._drained.is_set():
+            _log.warning("closing %s timed out after %g s: a request may still write to it", self._name, self._timeout)
 
 
 def _close_all(sessions: Sequence[Session]) -> None:
@@ -197,15 +231,25 @@ class SqlBackend:
         connections: The size of the pool. A snapshot has a connection of its own.
         writers: The number of concurrent write transactions.
         timeout: Seconds for one request, including the wait for a connection.
+        is_local: Whether connections write to local files. Closing then waits for cancelled requests, up to
+            ``timeout``, so that the program can remove or reuse the folder.
     """
 
     def __init__(
-        self, name: str, connect: Callable[[], Session], *, connections: int, writers: int, timeout: float
+        self,
+        name: str,
+        connect: Callable[[], Session],
+        *,
+        connections: int,
+        writers: int,
+        timeout: float,
+        is_local: bool = False,
     ) -> None:
         self.name = name
         self.writers = writers
         self._connect = connect
         self._timeout = timeout
+        self._is_local = is_local
         self._pool = _Pool(name, connect, connections, timeout)
 
     async def prepare(self) -> None:
@@ -214,7 +258,7 @@ class SqlBackend:
 
     async def aclose(self) -> None:
         """Close the connections."""
-        await self._pool.aclose()
+        await self._pool.aclose(wait=self._is_local)
 
     async def read(self, actors: Sequence[str]) -> Mapping[str, Record]:
         """Return the records that exist."""
@@ -285,4 +329,4 @@ class SqlBackend:
                 yield page
                 after = page[-1].actor
         finally:
-            await pool.aclose()
+            await pool.aclose(wait=self._is_local)

@@ -49,7 +49,8 @@ _creating: Final = Lock()
 
 def sqlite_backend(path: Path, timeout: float) -> SqlBackend:
     """Return the backend for a database file, which is created on first use."""
-    return SqlBackend(str(path), partial(_Session, path, timeout), connections=3, writers=1, timeout=timeout)
+    connect = partial(_Session, path, timeout)
+    return SqlBackend(str(path), connect, connections=3, writers=1, timeout=timeout, is_local=True)
 
 
 def _create(path: Path) -> None:

@@ -12,6 +12,7 @@ import anyio.lowlevel
 from anyio import to_thread
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
@@ -92,7 +93,7 @@ class Journal(Generic[Record]):
     async def load(self) -> Any:
         """Return the log's contents. Raises :class:`StorageError`."""
         if self._log.blocking:
-            return await to_thread.run_sync(self._log.load)
+            return await run_to_completion(self._log.load)
         return self._log.load()
 
     def submit(self, effects: Effects[Record], follow: Callable[[], None]) -> None:

@@ -32,6 +32,7 @@ from anyio import to_thread
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.node.store.record import record_identity, recorded_identity
@@ -389,7 +390,7 @@ class StoreGuard:
         async with self._recording:
             if only_after is None or only_after is self._recorded:
                 if self._folder is not None:
-                    await to_thread.run_sync(record_identity, self._folder, identity)
+                    await run_to_completion(record_identity, self._folder, identity)
                 self._recorded = identity
 
     async def _write(self) -> None:
