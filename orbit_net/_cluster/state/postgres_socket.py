@@ -107,6 +107,8 @@ def tls_context(parameters: Mapping[str, str]) -> ssl.SSLContext:
     try:
         if ca or mode.startswith("verify"):
             context = ssl.create_default_context(cafile=None if ca == "system" else ca)
+            # Python 3.13 sets this flag, and libpq does not. It rejects, for example, a CA without keyUsage.
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             context.check_hostname = mode == "verify-full"
             folder = parameters.get("sslcrldir")
             crl = parameters.get("sslcrl") if folder else file("sslcrl", "root.crl")
