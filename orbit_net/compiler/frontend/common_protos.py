@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import zipfile
 from importlib import import_module
 from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from importlib.resources.abc import Traversable
 
 __all__ = ["find_common", "missing_hint", "validation_rules"]
 
@@ -15,7 +20,7 @@ _RENAMED = {"google/longrunning/operations.proto": "google/longrunning/operation
 """Files that the package has under another name than the one they are imported by."""
 
 
-def find_common(name: str) -> Path | None:
+def find_common(name: str) -> Traversable | None:
     """Return the file of an import from ``google/``, if an installed package has it."""
     if name.startswith("google/protobuf/"):
         # The features of other languages, such as cpp_features.proto: the package protobuf has no descriptors of them.
@@ -46,9 +51,10 @@ def missing_hint(name: str) -> str:
     )
 
 
-def _installed(package: str, name: str) -> Path | None:
+def _installed(package: str, name: str) -> Traversable | None:
     try:
-        path = Path(str(distribution(package).locate_file(name)))
+        located: object = distribution(package).locate_file(name)
     except PackageNotFoundError:
         return None
+    path = located if isinstance(located, zipfile.Path) else Path(str(located))
     return path if path.is_file() else None

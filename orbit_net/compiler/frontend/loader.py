@@ -25,6 +25,7 @@ from orbit_net.compiler.frontend.writer import serialize
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from importlib.resources.abc import Traversable
 
     from orbit_net.compiler.frontend.tree import Import
     from orbit_net.compiler.sources.inputs import Inputs
@@ -139,7 +140,7 @@ class Loader:
 
     def _read_source(self, name: str) -> File | None:
         try:
-            path = self._inputs.path_of(name)
+            path: Traversable | None = self._inputs.path_of(name)
             if path is None and (built_in := well_known_file(name)):
                 return built_in
             path = path or find_common(name)
@@ -178,7 +179,7 @@ class Loader:
             file.serialized = self._canonicalizer.descriptor(file.serialized)
 
 
-def _text(path: Path) -> str:
+def _text(path: Traversable) -> str:
     """Return the text of a file in UTF-8 or UTF-16. Bytes that are not UTF-8 are kept, as surrogates."""
     with path.open("rb") as file:
         # In pieces: read() allocates all that it is asked for, which Windows does not do lazily.

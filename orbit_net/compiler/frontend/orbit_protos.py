@@ -11,21 +11,23 @@ any other file.
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import Final
+from importlib.resources import files
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.pool import ORBIT_PACKAGES
+
+if TYPE_CHECKING:
+    from importlib.resources.abc import Traversable
 
 __all__ = ["ROOT_PACKAGE", "find_orbit_proto"]
 
 ROOT_PACKAGE: Final = "orbit_net.proto"
-_ROOT: Final = Path(__file__).parents[2] / "proto"
 
 
-def find_orbit_proto(name: str) -> Path | None:
+def find_orbit_proto(name: str) -> Traversable | None:
     """Return the installed file for an import such as ``orbit/shared/node.proto``, or None."""
     package = name.rpartition("/")[0].replace("/", ".")
     if package not in ORBIT_PACKAGES or not name.endswith(".proto"):
         return None
-    path = _ROOT / name
+    path = files("orbit_net") / "proto" / name
     return path if path.is_file() else None
