@@ -6,14 +6,14 @@ They need no import, and work in async tests under anyio's plugin, pytest-asynci
         stub = GreeterStub(await channel_for([Greeter()]))
         assert (await stub.say(Hello(name="Ada"))).text == "Hello, Ada"
 
-pytest loads this plugin in every run, so it defers all slow imports.
+pytest loads this plugin in every run, so it defers all slow imports, and never replaces another plugin's fixture.
 """
 
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
 from functools import partial, wraps
-from inspect import iscoroutinefunction
+from inspect import getattr_static, iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -32,13 +32,44 @@ __all__ = ["actor_cluster", "channel_for", "server", "virtual_time"]
 
 _ABSENT: Final = "absent"
 """What an option is without the plugin that adds it."""
+_taken: Final[set[str]] = set()
+"""The fixtures of the plugins that pytest loaded before this one."""
+
+
+def __dir__() -> list[str]:
+    """Hide the fixtures whose names are taken. They can still be imported.
+
+    pytest finds fixtures with ``dir()``. The plugin that was loaded last wins, and there is no way to be loaded first.
+    """
+    hidden = _taken.intersection(__all__)
+    return [name for name in globals() if name not in hidden]
+
+
+def _fixtures_of(plugin: object) -> Iterator[str]:
+    """Yield the names of a plugin's own fixtures, without running its properties."""
+    for attribute in dir(plugin):
+        value: Any = getattr_static(plugin, attribute, None)
+        if type(value) is not type(server) or value is globals().get(attribute):
+            continue
+        # Before pytest 8.4, a fixture is a plain function with a marker.
+        definition = getattr(value, "_pytestfixturefunction", value)
+        if not hasattr(definition, "name"):
+            continue
+        name = definition.name or attribute
+        if name not in signature(value).parameters:  # otherwise it extends another fixture, which may be ours
+            yield name
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    """Turn off pytest's assertion rewriting for orbit_net, which applies to every package with a plugin.
+    """Record the fixtures of earlier plugins, and turn off pytest's assertion rewriting for orbit_net.
 
-    Without a bytecode cache, as in many containers, rewriting costs half a second per run.
+    Rewriting applies to every package with a plugin. Without a bytecode cache, as in many containers, it costs half a
+    second per run.
     """
+    _taken.clear()
+    for name, plugin in pluginmanager.list_name_plugin():
+        if not name.endswith("conftest.py"):  # its fixtures apply only to its folder
+            _taken.update(_fixtures_of(plugin))
     marked: set[str] = getattr(getattr(pluginmanager, "rewrite_hook", None), "_must_rewrite", set())
     marked.discard("orbit_net")
 
@@ -75,7 +106,7 @@ def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
 
 
 @pytest.fixture
-def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[..., Awaitable[testing.ActorCluster]]:
+def actor_cluster(_orbit_net_opener: Opener, _orbit_net_clock: None) -> Callable[..., Awaitable[testing.ActorCluster]]:
     """Provide ``await actor_cluster(*classes)``, which runs actors in memory. The test runs in virtual time.
 
     The result has ``actor(cls, key)`` for proxies and ``await restart(*classes, downtime=0)``, which keeps only the
@@ -95,6 +126,19 @@ def virtual_time(request: pytest.FixtureRequest) -> Iterator[None]:
 
     Fixtures are set up and torn down in real time.
     """
+    yield from _in_virtual_time(request)
+
+
+@pytest.fixture
+def _orbit_net_clock(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Use ``virtual_time``, which a project may override, unless that name is an unrelated plugin's."""
+    if "virtual_time" in _taken:
+        yield from _in_virtual_time(request)
+    else:
+        yield request.getfixturevalue("virtual_time")
+
+
+def _in_virtual_time(request: pytest.FixtureRequest) -> Iterator[None]:
     test = request.node.obj
     where, name = (test.hypothesis, "inner_test") if hasattr(test, "hypothesis") else (request.node, "obj")
     test = getattr(where, name)

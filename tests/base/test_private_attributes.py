@@ -311,6 +311,13 @@ def test_pytest_exposes_the_modules_marked_for_assertion_rewriting(pytestconfig)
     assert isinstance(pytestconfig.pluginmanager.rewrite_hook._must_rewrite, set)
 
 
+@relies_on("_pytestfixturefunction")
+def test_pytest_exposes_the_name_of_a_fixture():
+    """testing/pytest.py: finds the fixtures of other plugins. The name is private only before pytest 8.4."""
+    fixture = pytest.fixture(name="renamed")(lambda: None)
+    assert getattr(fixture, "_pytestfixturefunction", fixture).name == "renamed"
+
+
 @relies_on("_multiprocess")
 @pytest.mark.once
 def test_prometheus_value_classes_expose_the_multiprocess_flag():

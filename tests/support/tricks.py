@@ -64,7 +64,7 @@ OPTIONAL = {
     "_rpc/sync/threads.py": {"_limbo"},
     "_tools/cli/plain.py": {"_actions"},
     "grpcio/_server_credentials.py": {"_ssl", "_test_decode_cert"},
-    "testing/pytest.py": {"_must_rewrite"},
+    "testing/pytest.py": {"_must_rewrite", "_pytestfixturefunction"},
 }
 """Private names that have a fallback. ``make fallbacks`` runs the tests without them."""
 
