@@ -46,6 +46,7 @@ class Shutdown:
         self._server = server
         self._readiness = readiness
         self._scope: anyio.CancelScope | None = None
+        self._is_aborted = False
 
     async def run(self) -> None:
         """Run all steps. Returns when no call is open."""
@@ -54,6 +55,8 @@ class Shutdown:
         _log.info("%s is shutting down: reporting NOT_SERVING", self._parts.node_id)
         try:
             with anyio.CancelScope() as self._scope:
+                if self._is_aborted:  # a second signal may arrive before this task starts
+                    return
                 noticed = anyio.current_time() + limits.notice
                 for warning in await drain_warnings(self._parts):
                     node = self._parts.node_id
@@ -81,6 +84,7 @@ class Shutdown:
 
     def abort(self) -> None:
         """Abandon the remaining steps and cancel the open calls. Does not wait."""
+        self._is_aborted = True
         if self._scope is not None:
             self._scope.cancel()
         self._server.close()

@@ -179,6 +179,14 @@ async def test_second_sigterm_stops_the_node_without_waiting_for_actors():
             tasks.cancel_scope.cancel()
 
 
+async def test_abort_before_the_shutdown_task_has_started_is_not_lost():
+    async with OrbitNode(config(drain={"notice": "1h"})) as node:
+        node.leave()
+        node._shutdown.abort()
+        with anyio.fail_after(HANG):
+            await node.wait_stage(Stage.GONE)
+
+
 async def test_drain_logs_a_timed_out_step_and_continues(caplog):
     node = OrbitNode(config(drain={"actors": "20ms", "calls": "100ms"}))
     begun = anyio.Event()
