@@ -126,12 +126,13 @@ def test_relocated_module_is_found_at_its_former_path():
 
 
 @pytest.mark.slow
-def test_every_module_of_the_last_release_can_still_be_found(tmp_path):
+@pytest.mark.parametrize("release", [*COMMITS][[*COMMITS].index("0.5.0") :])
+def test_every_module_of_a_recent_release_can_still_be_found(tmp_path, release):
     """A pickle may name any of them. The three that are gone held only the state of a running event loop."""
-    tree = check_out([*COMMITS.values()][-1], tmp_path, "orbit_net")
+    tree = check_out(COMMITS[release], tmp_path, "orbit_net")
     paths = [path.relative_to(tree).with_suffix("") for path in (tree / "orbit_net").rglob("[a-z]*.py")]
     names = {".".join(path.parts) for path in paths}
-    assert {name for name in names if find_spec(name) is None} == {
+    assert {name for name in names if find_spec(name) is None} == names & {
         "orbit_net._cluster.actors.caller_limit",
         "orbit_net._rpc.interceptors.adaptive_limit",
         "orbit_net._rpc.pacer",
