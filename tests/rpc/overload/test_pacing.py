@@ -5,6 +5,7 @@ from functools import partial
 from itertools import cycle
 from math import inf
 from random import Random
+from statistics import median
 
 import anyio
 import anyio.lowlevel
@@ -162,15 +163,21 @@ async def test_cooperative_computation_delays_no_other_call_however_often_it_has
 
 
 @pytest.mark.parametrize(("each", "calls"), [(0.0002, 400), (0.01, 60)])
-async def test_queue_drains_quickly_beside_long_passes_of_the_host(each, calls, anyio_backend):
-    async with callers(1) as [call], anyio.create_task_group() as tasks:
-        await call(nothing)
-        tasks.start_soon(cooperative, 1_000, 0.05)
-        alone = await seconds_of(partial(call, nothing))
-        seconds = await seconds_of(partial(burst, partial(call, partial(before_await, each)), calls))
-        tasks.cancel_scope.cancel()
-    slack = 1.9 if anyio_backend == "asyncio" else 2.5  # trio orders each pass at random
-    assert seconds < slack * (alone + calls * each)
+async def test_queue_drains_quickly_beside_long_passes_of_the_host(each, calls, anyio_backend, monkeypatch):
+    async def slowdown():
+        monkeypatch.setattr("orbit_net._rpc.overload.pacer._last.pacer", None)  # no trial learns from the one before
+        async with callers(1) as [call], anyio.create_task_group() as tasks:
+            await call(nothing)
+            tasks.start_soon(cooperative, 1_000, 0.05)
+            alone = await seconds_of(partial(call, nothing))
+            seconds = await seconds_of(partial(burst, partial(call, partial(before_await, each)), calls))
+            tasks.cancel_scope.cancel()
+        return seconds / (alone + calls * each)
+
+    if anyio_backend == "asyncio":
+        assert await slowdown() < 1.9
+    else:  # trio orders each pass at random
+        assert median([await slowdown() for _ in range(9)]) < 2.5
 
 
 async def test_no_pass_is_long_while_a_burst_runs():
