@@ -11,7 +11,7 @@ pytest loads this plugin in every run, so it defers all slow imports, and never 
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
 from functools import partial, wraps
 from inspect import getattr_static, iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any, Final
@@ -42,6 +42,8 @@ def __dir__() -> list[str]:
     pytest finds fixtures with ``dir()``. The plugin that was loaded last wins, and there is no way to be loaded first.
     """
     hidden = _taken.intersection(__all__)
+    needs_own_clock = "virtual_time" in hidden and "actor_cluster" not in hidden
+    hidden.add("actor_cluster" if needs_own_clock else "_actor_cluster_with_own_clock")
     return [name for name in globals() if name not in hidden]
 
 
@@ -106,18 +108,14 @@ def server(_orbit_net_opener: Opener) -> Callable[..., Awaitable[str]]:
 
 
 @pytest.fixture
-def actor_cluster(_orbit_net_opener: Opener, _orbit_net_clock: None) -> Callable[..., Awaitable[testing.ActorCluster]]:
+def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[..., Awaitable[testing.ActorCluster]]:
     """Provide ``await actor_cluster(*classes)``, which runs actors in memory. The test runs in virtual time.
 
     The result has ``actor(cls, key)`` for proxies and ``await restart(*classes, downtime=0)``, which keeps only the
     stored state, and deploys ``classes`` over it if any are given. The options are ``factories``, a dict from class to
     factory, and ``settings``. It is closed after the test.
     """
-
-    async def open_cluster(*classes: type, **options: Any) -> Any:
-        return await _orbit_net_opener(testing.ActorCluster(classes, **options))
-
-    return open_cluster
+    return partial(_open_cluster, _orbit_net_opener)
 
 
 @pytest.fixture
@@ -126,18 +124,22 @@ def virtual_time(request: pytest.FixtureRequest) -> Iterator[None]:
 
     Fixtures are set up and torn down in real time.
     """
-    yield from _in_virtual_time(request)
+    with _in_virtual_time(request):
+        yield
 
 
-@pytest.fixture
-def _orbit_net_clock(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Use ``virtual_time``, which a project may override, unless that name is an unrelated plugin's."""
-    if "virtual_time" in _taken:
-        yield from _in_virtual_time(request)
-    else:
-        yield request.getfixturevalue("virtual_time")
+@pytest.fixture(name="actor_cluster")
+def _actor_cluster_with_own_clock(_orbit_net_opener: Opener, request: pytest.FixtureRequest) -> Iterator[Any]:
+    """Provide ``await actor_cluster(*classes)`` in a project whose ``virtual_time`` is that of another plugin."""
+    with _in_virtual_time(request):
+        yield partial(_open_cluster, _orbit_net_opener)
 
 
+async def _open_cluster(opener: Opener, /, *classes: type, **options: Any) -> Any:
+    return await opener(testing.ActorCluster(classes, **options))
+
+
+@contextmanager
 def _in_virtual_time(request: pytest.FixtureRequest) -> Iterator[None]:
     test = request.node.obj
     where, name = (test.hypothesis, "inner_test") if hasattr(test, "hypothesis") else (request.node, "obj")

@@ -57,3 +57,8 @@ def test_free_names_stay_ours_and_a_taken_one_can_be_imported(tmp_path):
 def test_plugin_that_extends_our_fixture_does_not_hide_it(tmp_path, plugins):
     shop = "import pytest\n@pytest.fixture\ndef server(server):\n    return server\n"
     check(tmp_path, plugins, shop=shop, test_shop=USES_OURS)
+
+
+def test_actor_cluster_takes_the_parameters_of_a_projects_virtual_time(tmp_path):
+    conftest = "import pytest\n@pytest.fixture(params=[1, 2])\ndef virtual_time(virtual_time):\n    pass\n"
+    check(tmp_path, [OURS], conftest=conftest, test_shop=USES_OURS)
