@@ -82,7 +82,7 @@ async def test_proxy_environment_variables_are_read_at_channel_construction(monk
 
 async def test_environment_proxy_is_bypassed_for_loopback_no_proxy_and_connectors(monkeypatch):
     async with proxied() as (server, given):
-        [target] = server._addresses
+        [target] = server.addresses
         monkeypatch.setenv("https_proxy", given.url)
         port = target.rpartition(":")[2]
         for options in ({"proxy": None}, {}):

@@ -147,11 +147,27 @@ async def needs_ipv4_fallback(address: Address) -> bool:
     # Without a family, glibc rejects the address only on an IPv4-only network, so ::1 is enough for a machine that has
     # no network. With the family, it requires an IPv6 address beside ::1.
     family = socket.AF_UNSPEC if _can_bind_ipv6("::1") else socket.AF_INET6
+    return not await _resolves_ipv6_wildcard(family)
+
+
+async def bind_with_ipv4_fallback(port: int, options: BindOptions) -> list[socket.socket]:
+    """Listen on ``0.0.0.0``, and on ``[::]`` if possible. Raises :class:`OSError`."""
+    try:
+        return bind_endpoints(WILDCARDS, port, options)
+    except OSError as error:
+        # A program with one server for each family must also start on a machine that has only loopback.
+        is_in_use = error.errno == errno.EADDRINUSE
+        if not (is_in_use and _can_bind_ipv6("::") and await _resolves_ipv6_wildcard(socket.AF_UNSPEC)):
+            raise
+    return bind_endpoints([_ANY_IPV6], port, options)
+
+
+async def _resolves_ipv6_wildcard(family: int) -> bool:
     try:
         await anyio.getaddrinfo("::", 0, family=family, flags=socket.AI_PASSIVE | socket.AI_ADDRCONFIG)
     except socket.gaierror:
-        return True
-    return False
+        return False
+    return True
 
 
 def _can_bind_ipv6(host: str) -> bool:

@@ -18,7 +18,7 @@ from orbit_net._base.aio.threads import has_own_executor, run_apart, run_lookup
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
-from orbit_net._rpc.transport.sockets.binding import WILDCARDS, BindOptions, bind, bind_endpoints, needs_ipv4_fallback
+from orbit_net._rpc.transport.sockets.binding import BindOptions, bind, bind_with_ipv4_fallback, needs_ipv4_fallback
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._rpc.transport.sockets.loss import LOST
 from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
@@ -236,7 +236,7 @@ async def open_listeners(
         options = BindOptions(backlog=backlog, reuse_port=reuse_port)
         falls_back = may_fall_back and await needs_ipv4_fallback(address)
         if falls_back:
-            sockets = bind_endpoints(WILDCARDS, address.port, options)
+            sockets = await bind_with_ipv4_fallback(address.port, options)
         else:
             sockets = await bind(address, options)
     except (OSError, ValueError) as error:  # the latter for an invalid path or name

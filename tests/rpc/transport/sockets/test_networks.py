@@ -62,6 +62,10 @@ async def main():
     assert await versions("127.0.0.1") == "4"
     if sys.argv[2] == "IPv4 with ::1":
         assert await versions("[::1]") == "6"
+    if not sys.argv[2].startswith("IPv4"):
+        async with Server([]) as first, Server([]) as second:
+            [target] = await first.listen("127.0.0.1:0")
+            await second.listen(target.replace("127.0.0.1", "[::]"))
     if sys.argv[2] != "no hosts file":
         async with GrpclibServer([]) as adapter:
             await adapter.start("localhost", 0)
