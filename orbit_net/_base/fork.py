@@ -159,11 +159,15 @@ def _reset_state() -> None:
 
 def _after_fork_in_child() -> None:
     global _process_id
+    is_reset = (
+        _process_id == getpid() and _process_id in _reset_locks
+    )  # an earlier hook of the program has used the library
     _process_id = getpid()
     try:
         _reset_signals()
         _drop_descriptors()
-        _reset_state()
+        if not is_reset:
+            _reset_state()
     finally:
         _unblock_signals()
 

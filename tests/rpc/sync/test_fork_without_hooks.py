@@ -110,3 +110,15 @@ def test_metrics_of_the_child_count_only_its_own_calls():
         assert started(inherited) == started(own) != []
     """
     check(in_child, "inherited = Metrics().open()")
+
+
+def test_state_is_reset_once_if_an_earlier_fork_hook_uses_the_library():
+    program = """
+        import os
+        os.register_at_fork(after_in_child=lambda: fork.notice_fork())
+        from orbit_net._base import fork
+        fork.call_in_child(lambda: print("reset", flush=True))
+        if os.fork():
+            os.wait()
+    """
+    assert output_of(textwrap.dedent(program)) == ["reset"]
