@@ -6,12 +6,16 @@ which it has no handler. See pid_namespaces(7).
 
 from __future__ import annotations
 
-import _thread
 import os
 import signal
+from _thread import start_new_thread
 from contextlib import suppress
+from functools import partial
+from inspect import isbuiltin
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from orbit_net._base.fork import reset_signal_in_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,6 +26,8 @@ _DUPLICATE_WINDOW: Final = 0.8
 A signal to a process group arrives twice if the parent forwards it too, which some do after a few tenths of a second.
 A person who finds a stop too slow has waited longer.
 """
+HAS_NATIVE_THREADS: Final = isbuiltin(start_new_thread)
+"""False if gevent or eventlet was set up before this import, so that :func:`call_later` only starts a greenlet."""
 _LOG_TIME: Final = 0.2
 """Seconds for the last log record before a forced exit. Logging may be the very thing that is blocked."""
 
@@ -60,35 +66,60 @@ def call_later(seconds: float, function: Callable[..., object], *args: Any) -> N
         function(*args)
 
     with suppress(RuntimeError):  # no thread can be started
-        _thread.start_new_thread(run, ())
+        start_new_thread(run, ())
 
 
-class DefaultAction:
-    """A signal handler that stands in for ``SIG_DFL``, so a server does not take it for the program's own.
+class _StandIn(int):
+    """A signal handler that the ``signal`` module reports as ``SIG_DFL``, because it is an equal integer.
 
-    It ends the process, except on a duplicate of the signal that arrived at ``first_at``.
+    Applications install a handler only if they find ``SIG_DFL``, or choose between calling the previous handler and
+    ending the process. With a visible handler of ours in that place, they would skip their cleanup or never exit.
     """
 
-    def __init__(self, first_at: float | None = None) -> None:
-        self.first_at = first_at
+    handler: Callable[[int], object]
+    is_installed = False
 
     def __call__(self, number: int, frame: object) -> None:
-        """Handle a signal."""
-        if not is_duplicate(self.first_at):
-            exit_for(number)
+        self.handler(number)
+
+    def __int__(self) -> int:
+        raise TypeError("this is a signal handler")  # or signal.signal() would install the real SIG_DFL
+
+    def __eq__(self, other: object) -> bool:
+        return self.is_installed and other == signal.SIG_DFL.value  # PyPy compares where CPython converts
+
+    __hash__ = int.__hash__
 
 
-def is_default_action(handler: object) -> bool:
-    """Return whether a signal handler is ``SIG_DFL`` or stands in for it."""
-    return handler == signal.SIG_DFL or isinstance(handler, DefaultAction)
+def has_default_action(number: int) -> bool:
+    """Return whether a signal's handler is ``SIG_DFL`` or stands in for it."""
+    return signal.getsignal(number) == signal.SIG_DFL
 
 
-def default_action(first_at: float | None = None) -> DefaultAction | signal.Handlers:
-    """Return a handler that ends this process: ``SIG_DFL`` where it works, since it also ends a blocked C function."""
-    return DefaultAction(first_at) if os.getpid() == 1 else signal.SIG_DFL
+def replace_default_action(number: int, handler: Callable[[int], object]) -> None:
+    """Call ``handler(number)`` on a signal, until the program sets any handler. The program still sees ``SIG_DFL``."""
+    stand_in = _StandIn(signal.SIG_DFL)
+    stand_in.handler = handler
+    signal.signal(number, stand_in)
+    stand_in.is_installed = True
+    reset_signal_in_child(number, signal.SIG_DFL)
+
+
+def exit_unless_duplicate(first_at: float | None, number: int) -> None:
+    """End the process for a signal, unless that only repeats the one that arrived at ``first_at``."""
+    if not is_duplicate(first_at):
+        exit_for(number)
+
+
+def set_default_action(number: int, first_at: float | None = None) -> None:
+    """Make a signal end this process: with ``SIG_DFL`` where that works, since it also ends a blocked C function."""
+    if os.getpid() == 1:
+        replace_default_action(number, partial(exit_unless_duplicate, first_at))
+    else:
+        signal.signal(number, signal.SIG_DFL)
 
 
 def exit_on_sigterm() -> None:
     """Make SIGTERM end a command that runs as PID 1, as it ends any other process."""
-    if os.getpid() == 1 and can_handle_signals() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, DefaultAction())
+    if os.getpid() == 1 and can_handle_signals() and has_default_action(signal.SIGTERM):
+        set_default_action(signal.SIGTERM)

@@ -21,10 +21,9 @@ from orbit_net._base.fork import call_with_signal_reset, close_in_child, reset_s
 from orbit_net._base.termination import (
     call_later,
     can_handle_signals,
-    default_action,
     exit_after_logging,
-    is_default_action,
     is_duplicate,
+    set_default_action,
 )
 from orbit_net._base.validation import duration, invalid_argument
 from orbit_net._rpc.transport.sockets.socket_stream import read_waiter
@@ -210,17 +209,7 @@ def update_wakeup_fd(leaving: SignalWatch | None = None) -> None:
 def _handler_of(number: signal.Signals) -> Any:
     """Return the program's own handler of a signal, looking past the one that another server has installed."""
     handler = signal.getsignal(number)
-    if handler is _on_signal:
-        handler = _before.get(number)
-    return signal.SIG_DFL if is_default_action(handler) else handler
-
-
-def replace_handler(number: signal.Signals, old: object, new: Any) -> None:
-    """Replace the handler ``old`` if it is installed, or if a watch would restore it."""
-    if signal.getsignal(number) is old:
-        signal.signal(number, new)
-    elif _before.get(number) is old:
-        _before[number] = new
+    return _before.get(number) if handler is _on_signal else handler
 
 
 class SignalWatch:
@@ -267,8 +256,7 @@ class SignalWatch:
             if number not in _before:
                 before = _before[number] = signal.signal(number, _on_signal)
                 # The SIGINT handler of asyncio or trio would act on the parent's event loop.
-                inherited = None if is_default_interrupt_handler(before) else _handler_of(number)
-                reset_signal_in_child(number, inherited)
+                reset_signal_in_child(number, None if is_default_interrupt_handler(before) else before)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -290,9 +278,11 @@ class SignalWatch:
         for number in self.signals:
             if not any(number in watch.signals for watch in _watches):
                 before = _before.pop(number)
-                if self._first_stop_at is not None and number in STOP_SIGNALS and is_default_action(before):
-                    before = default_action(self._first_stop_at)  # so that PID 1 can be stopped during its cleanup
-                if signal.getsignal(number) is _on_signal:
+                if signal.getsignal(number) is not _on_signal:
+                    continue
+                if self._first_stop_at is not None and number in STOP_SIGNALS and before == signal.SIG_DFL:
+                    set_default_action(number, self._first_stop_at)  # so that PID 1 can be stopped during its cleanup
+                else:
                     signal.signal(number, signal.SIG_DFL if before is None else before)
 
     def expect_exit(self) -> None:

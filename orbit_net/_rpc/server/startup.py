@@ -13,8 +13,8 @@ SIGINT needs none of this, because asyncio and trio already interrupt the main t
 from __future__ import annotations
 
 import logging
+import os
 import signal
-import threading
 from contextlib import contextmanager, suppress
 from time import monotonic
 from types import coroutine
@@ -23,15 +23,15 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import current_backend, loop_caller, trio_module
-from orbit_net._base.fork import reset_signal_in_child
 from orbit_net._base.termination import (
-    DefaultAction,
     call_later,
     can_handle_signals,
     exit_after_logging,
-    is_default_action,
+    exit_unless_duplicate,
+    has_default_action,
+    replace_default_action,
+    set_default_action,
 )
-from orbit_net._rpc.server.signals import replace_handler
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Iterator
@@ -48,17 +48,16 @@ class _Stopped(SystemExit):
     """Unwinds a start-up. As a SystemExit, it also ends the event loop if it is raised in another task."""
 
 
-class Startup(DefaultAction):
+class Startup:
     """The handler of SIGTERM from the start of :meth:`run` until :meth:`finish`. Create it in the task that runs it."""
 
     def __init__(self) -> None:
-        super().__init__()
-        self._previous: Any = None
+        self.first_at: float | None = None
+        self._has_handler = False
         self._is_starting = True
         self._is_interrupted = False
         self._is_loop_blocked = False
         self._call_soon = loop_caller()
-        self._thread = threading.get_ident()
         current_task = current_backend().asyncio_task
         self._asyncio_task: Any = None if current_task is None else current_task()
         self._trio_task: Any = trio_module().lowlevel.current_task() if current_task is None else None
@@ -67,11 +66,11 @@ class Startup(DefaultAction):
 
     async def run(self, main: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
         """Await ``main(*args)``, and return early if SIGTERM stops it. A program's own handler is left in place."""
-        if not can_handle_signals() or not is_default_action(signal.getsignal(signal.SIGTERM)):
+        if not can_handle_signals() or not has_default_action(signal.SIGTERM):
             await main(*args)
             return
-        self._previous = signal.signal(signal.SIGTERM, self)
-        reset_signal_in_child(signal.SIGTERM)
+        replace_default_action(signal.SIGTERM, self._on_sigterm)
+        self._has_handler = True
         try:
             with self.stoppable():
                 if self._asyncio_task is not None:
@@ -103,18 +102,16 @@ class Startup(DefaultAction):
     def _leave(self) -> None:
         self._is_starting = False
         # After a signal the handler stays, or a duplicate would end the cleanup.
-        if self._previous is not None and self.first_at is None:
-            replace_handler(signal.SIGTERM, self, self._previous)
+        if self._has_handler and self.first_at is None and has_default_action(signal.SIGTERM):
+            set_default_action(signal.SIGTERM)
+        self._has_handler = False
 
     def _is_interruption(self, error: BaseException) -> bool:
         if isinstance(error, BaseExceptionGroup):
             return all(map(self._is_interruption, error.exceptions))
         return isinstance(error, (_Stopped, anyio.get_cancelled_exc_class()))
 
-    def __call__(self, number: int, frame: object) -> None:
-        """Handle SIGTERM."""
-        if not self._is_installed():
-            return  # called by a handler that the lifespan has installed, which manages the shutdown
+    def _on_sigterm(self, number: int) -> None:
         if self._is_loop_blocked:
             self._is_loop_blocked = False
             if self._needs_interruption():
@@ -125,10 +122,7 @@ class Startup(DefaultAction):
             call_later(_LOOP_TIMEOUT, self._signal_if_blocked)
             call_later(STOP_TIMEOUT, force_exit)
         else:
-            super().__call__(number, frame)
-
-    def _is_installed(self) -> bool:
-        return signal.getsignal(signal.SIGTERM) is self
+            exit_unless_duplicate(self.first_at, number)
 
     def _needs_interruption(self) -> bool:
         return self._is_starting and not self._is_interrupted
@@ -158,8 +152,7 @@ class Startup(DefaultAction):
     def _signal_if_blocked(self) -> None:
         if self._needs_interruption():
             self._is_loop_blocked = True
-            with suppress(AttributeError):  # Windows, where no other process can send SIGTERM
-                signal.pthread_kill(self._thread, signal.SIGTERM)
+            os.kill(os.getpid(), signal.SIGTERM)  # not pthread_kill: under gevent, a thread's identifier is no pthread
 
     @coroutine
     def _cancelled_once(self, main: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:

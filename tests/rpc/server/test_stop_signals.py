@@ -187,6 +187,42 @@ def test_handler_that_the_lifespan_installs_is_kept(serve):
     program.wait_for("<mine>")
 
 
+@pytest.mark.parametrize("as_pid_1", [False, True])
+def test_lifespan_finds_the_default_action(serve, as_pid_1):
+    """Libraries decide by it whether to install a handler, and whether that one ends the process."""
+    found = "signal.getsignal(signal.SIGTERM) is signal.signal(signal.SIGTERM, print) is signal.SIG_DFL"
+    program = serve("server", start=f"assert {found}", as_pid_1=as_pid_1)
+    program.wait_for("serving on")
+
+
+HEALTHY = {
+    "gevent": {"importing": "from gevent import monkey; monkey.patch_all(aggressive=False, ssl=False)"},
+    "restores the wakeup fd": {
+        "start": "_, mine = os.pipe(); os.set_blocking(mine, False); saved = signal.set_wakeup_fd(mine)",
+        "cleanup": "signal.set_wakeup_fd(saved)",
+    },
+    "forks under its own handler": {
+        "importing": "def child(): os._exit(signal.set_wakeup_fd(-1) != -1)",
+        "start": "saved = signal.signal(signal.SIGTERM, signal.SIG_IGN); "
+        "assert os.waitpid(os.fork() or child(), 0)[1] == 0; signal.signal(signal.SIGTERM, saved)",
+    },
+    "blocks SIGTERM": {
+        "start": "stop = [signal.SIGTERM]; signal.pthread_sigmask(signal.SIG_BLOCK, stop); "
+        "os.kill(os.getpid(), *stop); signal.sigwait(stop); signal.pthread_sigmask(signal.SIG_UNBLOCK, stop)"
+    },
+}
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])  # gevent does not support trio, and the others use no loop
+@pytest.mark.parametrize("name", HEALTHY)
+def test_application_that_changes_the_process_serves_and_stops(serve, name):
+    program = serve("server", **HEALTHY[name])
+    program.wait_for("serving on")
+    program.terminate()
+    assert program.status() == 0
+    assert "<cleaned>" in program.output
+
+
 STOP_ON_SIGNALS = """
 import signal, sys, time
 import anyio
