@@ -50,3 +50,22 @@ def test_zipapp_finds_the_bundled_imports_and_the_api_page(tmp_path):
     command = [sys.executable, "app.pyz"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG, check=False)
     assert done.returncode == 0, done.stderr
+
+
+FACTORY_IN_MAIN = """
+import anyio
+from orbit_net.server import Server, serve_workers
+
+def factory():
+    return Server([])
+
+anyio.run(serve_workers, factory, "127.0.0.1:0")
+"""
+
+
+def test_worker_factory_in_the_main_module_of_a_zipapp_is_rejected_with_a_remedy(tmp_path):
+    with ZipFile(tmp_path / "app.pyz", "w") as archive:
+        archive.writestr("__main__.py", FACTORY_IN_MAIN)
+    command = [sys.executable, "app.pyz"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=HANG, check=False)
+    assert "move it to another module" in done.stderr.splitlines()[-1]

@@ -142,6 +142,18 @@ def _check_factory(factory: object, *, is_pickled: bool) -> None:
     except Exception as error:
         text = f"factory is {factory!r}; it must be a module-level function, which other processes can import"
         raise ConfigurationError(text) from error
+    if is_pickled and getattr(factory, "__module__", None) == "__main__" and _is_main_of_package():
+        raise ConfigurationError(
+            f"factory is {factory!r}; move it to another module, because worker processes do not import __main__.py"
+        )
+
+
+def _is_main_of_package() -> bool:
+    """Return whether the program is the ``__main__.py`` of a package or zipapp, which multiprocessing does not run."""
+    if getattr(sys, "frozen", False):  # its workers run the whole executable again
+        return False
+    spec = getattr(sys.modules["__main__"], "__spec__", None)
+    return spec is not None and spec.name.rpartition(".")[2] == "__main__"
 
 
 def _default_workers() -> int:

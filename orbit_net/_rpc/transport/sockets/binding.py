@@ -83,6 +83,8 @@ async def bind(address: TcpAddress, options: BindOptions) -> list[socket.socket]
 
 def bind_blocking(address: TcpAddress, options: BindOptions) -> list[socket.socket]:
     """Return the listening sockets of ``address``, where ``[::]`` accepts IPv4 too. Raises :class:`OSError`."""
+    if address.host == _ALL_ADDRESSES:  # glibc resolves it to loopback here, and such a server must not be exposed
+        _log.warning("%s listens at most on loopback in this API. Use [::] for all addresses", address)
     if address.host == "::" and not socket.has_dualstack_ipv6():
         return bind_endpoints([_ANY_IPV4], address.port, options)
     try:

@@ -142,3 +142,15 @@ async def test_fallback_fails_if_another_listener_has_the_port(without_ipv6):
         async with Server([]) as server:
             with pytest.raises(ConfigurationError):
                 await server.listen(f"[::]:{other.port}")
+
+
+def test_bound_address_of_an_asterisk_stays_on_loopback_and_warns(caplog, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    def as_in_glibc(host, *args, **options):
+        return resolve(None if host == "*" else host, *args, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", as_in_glibc)
+    with BoundAddress("*:0") as address:
+        assert {parse_address(target).host for target in address.targets} <= {"127.0.0.1", "::1"}
+    assert "Use [::]" in caplog.text
