@@ -159,9 +159,8 @@ def _reset_state() -> None:
 
 def _after_fork_in_child() -> None:
     global _process_id
-    is_reset = (
-        _process_id == getpid() and _process_id in _reset_locks
-    )  # an earlier hook of the program has used the library
+    # An earlier hook of the program may have used the library, which then noticed the fork.
+    is_reset = _process_id == getpid() and _process_id in _reset_locks
     _process_id = getpid()
     try:
         _reset_signals()

@@ -47,13 +47,22 @@ FOREVER = "await anyio.sleep_forever()"
 SIGNAL = "signal.raise_signal(signal.SIGTERM)"
 
 
+def as_in_a_terminal():
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # a background job would pass on SIG_IGN
+
+
 class Program:
     def __init__(self, arguments, folder, *, as_pid_1):
         self.as_pid_1 = as_pid_1
         self.output = ""
         command = [*(container() if as_pid_1 else []), sys.executable, *arguments]
         self.process = subprocess.Popen(
-            command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+            command,
+            cwd=folder,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            preexec_fn=as_in_a_terminal,
         )
 
     def wait_for(self, text, count=1):
@@ -62,17 +71,17 @@ class Program:
             assert line, self.output
             self.output += line
 
-    def terminate(self):
+    def terminate(self, number=signal.SIGTERM):
         pid = self.process.pid
         targets = Path(f"/proc/{pid}/task/{pid}/children").read_text().split() if self.as_pid_1 else [pid]
         for target in targets:
             with suppress(ProcessLookupError):
-                os.kill(int(target), signal.SIGTERM)
+                os.kill(int(target), number)
 
-    def terminate_again(self):
+    def terminate_again(self, number=signal.SIGTERM):
         with pytest.raises(subprocess.TimeoutExpired):  # long enough that the signal is no duplicate
             self.process.wait(2)
-        self.terminate()
+        self.terminate(number)
 
     def status(self):
         self.process.wait(HANG)
@@ -178,6 +187,19 @@ def test_duplicate_of_sigterm_does_not_end_the_cleanup_of_pid_1(serve, mode, lin
     program.terminate()
     assert program.status() == 0
     assert "<cleaned>" in program.output
+
+
+@pytest.mark.parametrize(
+    ("step", "first", "second"), [("start", "<blocking>", "<blocking>"), ("cleanup", "serving on", "<blocking>")]
+)
+def test_second_ctrl_c_ends_a_lifespan_that_waits_for_a_thread(serve, step, first, second):
+    wait = "await anyio.to_thread.run_sync(lambda: say('blocking') or time.sleep(600))"
+    program = serve("server", **{step: wait})
+    program.wait_for(first)
+    program.terminate(signal.SIGINT)
+    program.wait_for(second)
+    program.terminate_again(signal.SIGINT)
+    assert program.process.wait(HANG) in (128 + signal.SIGINT, -signal.SIGINT)
 
 
 def test_handler_that_the_lifespan_installs_is_kept(serve):
