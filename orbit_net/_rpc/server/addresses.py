@@ -76,7 +76,7 @@ class ServerAddresses:
 
     async def _close_fallback(self, port: int) -> None:
         ipv4, *ipv6 = self._fallbacks.pop(port)
-        self.targets.remove(f"0.0.0.0:{port}")
+        self.targets.remove(f"{ipv4.extra(SocketAttribute.local_address)[0]}:{port}")
         if ipv6:
             self.targets.append(f"[::]:{port}")
         await self._acceptor.release(ipv4)

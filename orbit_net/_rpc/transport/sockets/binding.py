@@ -6,7 +6,8 @@ skipped, and binding fails only if none is left.
 The meaning of ``[::]`` depends on the caller, and must not change, because a firewall may cover only one family:
 
 - :func:`bind_blocking` makes it dual-stack, as grpcio does.
-- :func:`bind` makes it IPv6-only. If :func:`needs_ipv4_fallback`, the caller binds ``0.0.0.0`` beside it.
+- :func:`bind` makes it IPv6-only.
+- :func:`bind_ipv6_wildcard` does too, but falls back to IPv4 on a machine without IPv6.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -52,7 +53,8 @@ class Endpoint(NamedTuple):
 
 _ANY_IPV4: Final = Endpoint(socket.AF_INET, "0.0.0.0")
 _ANY_IPV6: Final = Endpoint(socket.AF_INET6, "::")
-WILDCARDS: Final = (_ANY_IPV4, _ANY_IPV6) if socket.has_ipv6 else (_ANY_IPV4,)
+_LOOPBACK_IPV4: Final = Endpoint(socket.AF_INET, "127.0.0.1")
+_WILDCARDS: Final = (_ANY_IPV4, _ANY_IPV6) if socket.has_ipv6 else (_ANY_IPV4,)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,7 +114,7 @@ def _built_in(host: str) -> list[Endpoint]:
     """Return loopback for ``localhost`` (RFC 6761 §6.3), which a minimal container's hosts file may lack."""
     if host.lower() != "localhost":
         return []
-    endpoints = [Endpoint(socket.AF_INET, "127.0.0.1")]
+    endpoints = [_LOOPBACK_IPV4]
     if socket.has_ipv6:
         endpoints.append(Endpoint(socket.AF_INET6, "::1"))
     return endpoints
@@ -140,28 +142,24 @@ def is_ipv6_wildcard(address: Address) -> bool:
     return address.literal and ip_address(address.host) == ip_address("::")
 
 
-async def needs_ipv4_fallback(address: Address) -> bool:
-    """Return whether ``address`` is ``[::]`` on a machine whose network has no IPv6."""
-    if not is_ipv6_wildcard(address):
-        return False
-    if not _can_bind_ipv6("::"):
-        return True
-    # Without a family, glibc rejects the address only on an IPv4-only network, so ::1 is enough for a machine that has
-    # no network. With the family, it requires an IPv6 address beside ::1.
-    family = socket.AF_UNSPEC if _can_bind_ipv6("::1") else socket.AF_INET6
-    return not await _resolves_ipv6_wildcard(family)
-
-
-async def bind_with_ipv4_fallback(port: int, options: BindOptions) -> list[socket.socket]:
-    """Listen on ``0.0.0.0``, and on ``[::]`` if possible. Raises :class:`OSError`."""
-    try:
-        return bind_endpoints(WILDCARDS, port, options)
-    except OSError as error:
-        # A program with one server for each family must also start on a machine that has only loopback.
-        is_in_use = error.errno == errno.EADDRINUSE
-        if not (is_in_use and _can_bind_ipv6("::") and await _resolves_ipv6_wildcard(socket.AF_UNSPEC)):
-            raise
+async def bind_ipv6_wildcard(port: int, options: BindOptions) -> list[socket.socket]:
+    """Listen on ``[::]``, and on IPv4 only as far as the machine lacks IPv6. An IPv4 socket is first in the result."""
+    # Without a family, glibc rejects the address only on an IPv4-only network. With the family, it requires an IPv6
+    # address beside ::1.
+    if not _can_bind_ipv6("::") or not await _resolves_ipv6_wildcard(socket.AF_UNSPEC):
+        return bind_endpoints(_WILDCARDS, port, options)
+    if not _can_bind_ipv6("::1") and not await _resolves_ipv6_wildcard(socket.AF_INET6) and _is_loopback_up():
+        # There is only IPv4 loopback. A network may still come up, whose IPv4 clients must not get in.
+        with suppress(OSError):  # the program may have another server on that port
+            return bind_endpoints([_LOOPBACK_IPV4, _ANY_IPV6], port, options)
     return bind_endpoints([_ANY_IPV6], port, options)
+
+
+def _is_loopback_up() -> bool:
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.connect((_LOOPBACK_IPV4.host, 1))  # only looks up the route
+        return True
+    return False
 
 
 async def _resolves_ipv6_wildcard(family: int) -> bool:
@@ -194,7 +192,7 @@ def warn_of_wildcard(target: str) -> None:
     """Log which family a lone ``[::]`` serves, given the address that it was bound to."""
     port = target.rpartition(":")[2]
     if ipv4_ports([target]):
-        effect = "accepts IPv4 clients, because this machine's network has no IPv6"
+        effect = f"accepts IPv4 clients on {target}, because this machine's network has no IPv6"
     else:
         effect = "accepts no IPv4 clients"
     _log.warning(

@@ -18,7 +18,7 @@ from orbit_net._base.aio.threads import has_own_executor, run_apart, run_lookup
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
-from orbit_net._rpc.transport.sockets.binding import BindOptions, bind, bind_with_ipv4_fallback, needs_ipv4_fallback
+from orbit_net._rpc.transport.sockets.binding import BindOptions, bind, bind_ipv6_wildcard, is_ipv6_wildcard
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._rpc.transport.sockets.loss import LOST
 from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
@@ -219,7 +219,7 @@ async def listen(
     :class:`ConfigurationError` if the address cannot be bound.
 
     The host ``*`` means all addresses of both families. ``[::]`` accepts only IPv6, unless the machine's network has no
-    IPv6: it then accepts IPv4 too, and its bound address is ``0.0.0.0``.
+    IPv6: it then accepts IPv4 too, and its bound address is an IPv4 one.
     """
     return await open_listeners(address, backlog=backlog, reuse_port=reuse_port, may_fall_back=True)
 
@@ -234,25 +234,33 @@ async def open_listeners(
         if isinstance(address, UnixAddress):
             return [await listen_unix(address.path, backlog=backlog)], [str(address)]
         options = BindOptions(backlog=backlog, reuse_port=reuse_port)
-        falls_back = may_fall_back and await needs_ipv4_fallback(address)
-        if falls_back:
-            sockets = await bind_with_ipv4_fallback(address.port, options)
+        is_wildcard = may_fall_back and is_ipv6_wildcard(address)
+        if is_wildcard:
+            sockets = await bind_ipv6_wildcard(address.port, options)
         else:
             sockets = await bind(address, options)
     except (OSError, ValueError) as error:  # the latter for an invalid path or name
         raise ConfigurationError(f"cannot listen on {address}: {error}") from error
     listeners = await adopt(sockets)
     # Programs expect one target for an IP address, and the IPv6 socket of a fallback may be unreachable.
-    reachable = listeners[:1] if falls_back else listeners
+    reachable = listeners[:1] if is_wildcard else listeners
     return listeners, targets_of(address, reachable)
 
 
 async def adopt(sockets: Iterable[_socket.socket]) -> list[Listener[SocketStream]]:
     """Wrap listening ``sockets`` in listeners that own them. Raises :class:`ConfigurationError` for other sockets."""
     try:
-        return [await SocketListener.from_socket(raw) for raw in sockets]
+        return [await SocketListener.from_socket(_as_accepted_by_anyio(raw)) for raw in sockets]
     except (OSError, TypeError, ValueError) as error:
         raise ConfigurationError(f"cannot listen on the given sockets: {error}") from error
+
+
+def _as_accepted_by_anyio(raw: _socket.socket) -> _socket.socket | int:
+    """Return the socket, or its descriptor if gevent or a mock has replaced the class that anyio checks for."""
+    expected: object = _socket.socket
+    if isinstance(expected, type) and isinstance(raw, expected):
+        return raw
+    return raw.detach() if hasattr(raw, "detach") else raw
 
 
 def targets_of(address: Address, listeners: Sequence[Listener[SocketStream]]) -> list[str]:

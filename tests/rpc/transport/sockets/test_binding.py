@@ -2,6 +2,7 @@
 
 import errno
 import socket
+from unittest import mock
 
 import anyio
 import pytest
@@ -154,3 +155,10 @@ def test_bound_address_of_an_asterisk_stays_on_loopback_and_warns(caplog, monkey
     with BoundAddress("*:0") as address:
         assert {parse_address(target).host for target in address.targets} <= {"127.0.0.1", "::1"}
     assert "Use [::]" in caplog.text
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])  # trio itself rejects such sockets
+async def test_server_listens_while_a_mock_wraps_the_socket_class():
+    async with Server([]) as server:
+        with mock.patch("socket.socket", wraps=socket.socket):
+            assert port_of(await server.listen("127.0.0.1:0")) > 0

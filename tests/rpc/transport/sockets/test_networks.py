@@ -95,3 +95,29 @@ def test_server_starts_and_stays_ipv6_only_wherever_it_has_ipv6(namespaces, netw
     done = subprocess.run(command, capture_output=True, text=True, timeout=HANG, check=False)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout) == expected
+
+
+LATE_NETWORK = """
+import socket, subprocess, sys
+import anyio
+from orbit_net.server import Server
+
+async def main():
+    async with Server([]) as server:
+        [target] = await server.listen("[::]:0")
+        subprocess.run(["sh", "-ec", sys.argv[1]], check=True)
+        for host in ("127.0.0.1", "192.0.2.2"):
+            if socket.socket().connect_ex((host, int(target.rpartition(":")[2]))) == 0:
+                print(host)
+
+anyio.run(main)
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "reachable"), [("true", []), (f"ip link set lo up; {OFF.format('all')}", ["127.0.0.1"])]
+)
+def test_ipv4_network_that_comes_up_later_does_not_reach_the_ipv6_wildcard(namespaces, before, reachable):
+    later = f"ip link set lo up; {LINK}; {IPV4}"
+    command = [*UNSHARE, "sh", "-ec", f'{before}; exec "$@"', "sh", sys.executable, "-c", LATE_NETWORK, later]
+    assert subprocess.check_output(command, text=True, timeout=HANG).split() == reachable
