@@ -77,10 +77,15 @@ class _StandIn(int):
     """
 
     handler: Callable[[int], object]
+    process_id: int
     is_installed = False
 
     def __call__(self, number: int, frame: object) -> None:
-        self.handler(number)
+        if os.getpid() == self.process_id:
+            self.handler(number)
+        else:  # the child of a fork that skipped Python's hooks
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
 
     def __int__(self) -> int:
         raise TypeError("this is a signal handler")  # or signal.signal() would install the real SIG_DFL
@@ -100,6 +105,7 @@ def replace_default_action(number: int, handler: Callable[[int], object]) -> Non
     """Call ``handler(number)`` on a signal, until the program sets any handler. The program still sees ``SIG_DFL``."""
     stand_in = _StandIn(signal.SIG_DFL)
     stand_in.handler = handler
+    stand_in.process_id = os.getpid()
     signal.signal(number, stand_in)
     stand_in.is_installed = True
     reset_signal_in_child(number, signal.SIG_DFL)

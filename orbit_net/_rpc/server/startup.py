@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import weakref
 from contextlib import contextmanager, suppress
 from time import monotonic
 from types import coroutine
@@ -24,6 +25,7 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend, loop_caller, trio_module
 from orbit_net._base.termination import (
+    HAS_NATIVE_THREADS,
     call_later,
     can_handle_signals,
     exit_after_logging,
@@ -53,7 +55,7 @@ class Startup:
 
     def __init__(self) -> None:
         self.first_at: float | None = None
-        self._has_handler = False
+        self._handler: weakref.ref[Callable[[int], None]] | None = None
         self._is_starting = True
         self._is_interrupted = False
         self._is_loop_blocked = False
@@ -66,11 +68,11 @@ class Startup:
 
     async def run(self, main: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
         """Await ``main(*args)``, and return early if SIGTERM stops it. A program's own handler is left in place."""
-        if not can_handle_signals() or not has_default_action(signal.SIGTERM):
+        # Without native threads nothing could time the stop, so the default action stays.
+        if not HAS_NATIVE_THREADS or not can_handle_signals() or not has_default_action(signal.SIGTERM):
             await main(*args)
             return
-        replace_default_action(signal.SIGTERM, self._on_sigterm)
-        self._has_handler = True
+        self._install()
         try:
             with self.stoppable():
                 if self._asyncio_task is not None:
@@ -99,12 +101,21 @@ class Startup:
         if self.first_at is not None:
             self._stop_here()
 
+    def _install(self) -> None:
+        handler = self._on_sigterm
+        self._handler = weakref.ref(handler)
+        replace_default_action(signal.SIGTERM, handler)
+
+    def _is_installed(self) -> bool:
+        """Return whether SIGTERM still has our handler. It looks like ``SIG_DFL``, but is freed once it is replaced."""
+        return self._handler is not None and self._handler() is not None and has_default_action(signal.SIGTERM)
+
     def _leave(self) -> None:
         self._is_starting = False
         # After a signal the handler stays, or a duplicate would end the cleanup.
-        if self._has_handler and self.first_at is None and has_default_action(signal.SIGTERM):
+        if self._handler is not None and self.first_at is None and has_default_action(signal.SIGTERM):
             set_default_action(signal.SIGTERM)
-        self._has_handler = False
+        self._handler = None
 
     def _is_interruption(self, error: BaseException) -> bool:
         if isinstance(error, BaseExceptionGroup):

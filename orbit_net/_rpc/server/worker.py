@@ -8,14 +8,12 @@ import socket
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from contextvars import Context
-from math import inf
 from threading import Thread
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.fork import close_in_child
-from orbit_net._rpc.server.startup import STOP_TIMEOUT
 from orbit_net._rpc.server.worker_program import (
     BLOCKED_SIGNALS,
     CLOSE,
@@ -138,7 +136,6 @@ class WorkerProcess(Worker):
 
         arguments = (plan, sockets, self._child_control)
         self._process = get_context("spawn").Process(target=run_worker, args=arguments, name=f"worker-{number}")
-        self._startup_deadline = inf
 
     def _start(self) -> None:
         # The child inherits this mask, so signals stay pending until it has installed its handlers.
@@ -156,8 +153,6 @@ class WorkerProcess(Worker):
 
     async def _wait(self) -> None:
         while self.is_alive:
-            if not self.serving and anyio.current_time() > self._startup_deadline:
-                self.kill()  # it is blocked in a C function, where its signal handler cannot run
             with anyio.move_on_after(_WORKER_POLL):
                 await anyio.wait_readable(self._process.sentinel)
                 await anyio.sleep(_EXIT_DELAY)
@@ -167,7 +162,6 @@ class WorkerProcess(Worker):
             super()._order(order)
         elif self.is_alive:
             self._process.terminate()  # it has no calls yet, and may take long to read its control socket
-            self._startup_deadline = min(self._startup_deadline, anyio.current_time() + STOP_TIMEOUT)
 
     def kill(self) -> None:
         """Kill the process. Does not wait."""

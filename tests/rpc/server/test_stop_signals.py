@@ -151,9 +151,11 @@ def test_sigterm_stops_a_start_up_inside_a_task_group(serve, body):
 @pytest.mark.parametrize(("mode", "count"), [("server", 1), ("workers", 2)])
 def test_sigterm_ends_a_start_up_that_is_blocked_in_c(serve, mode, count):
     shorter = (
-        "from orbit_net._rpc.server import worker\n"
-        "from orbit_net._tools.cli.node import startup\n"
-        "worker.STOP_TIMEOUT = startup.STOP_TIMEOUT = 1"
+        "from functools import partial\n"
+        "from orbit_net._rpc.server import supervisor\n"
+        "from orbit_net._tools.cli.node import program, startup\n"
+        "supervisor._EXIT_TIMEOUT = startup.STOP_TIMEOUT = 1\n"
+        "program.serve_workers = partial(program.serve_workers, grace=1)"
     )
     program = serve(mode, importing=shorter, start="block_in_c()")
     program.wait_for("<starting>", count)
@@ -217,7 +219,18 @@ def test_lifespan_finds_the_default_action(serve, as_pid_1):
     program.wait_for("serving on")
 
 
+SHORT_TIMEOUT = "from orbit_net._tools.cli.node import startup; startup.STOP_TIMEOUT = {}"
 HEALTHY = {
+    "handles one SIGTERM itself": {
+        "importing": SHORT_TIMEOUT.format(0),
+        "start": f"signal.signal(signal.SIGTERM, lambda n, _: signal.signal(n, signal.SIG_DFL)); {SIGNAL}; "
+        "time.sleep(1)",
+    },
+    "shares the wakeup fd with a terminated child": {
+        "importing": SHORT_TIMEOUT.format(3),
+        "start": "shared = signal.set_wakeup_fd(-1); signal.set_wakeup_fd(shared); "
+        "os.write(shared, bytes([signal.SIGTERM])); await anyio.sleep(4)",
+    },
     "gevent": {"importing": "from gevent import monkey; monkey.patch_all(aggressive=False, ssl=False)"},
     "restores the wakeup fd": {
         "start": "_, mine = os.pipe(); os.set_blocking(mine, False); saved = signal.set_wakeup_fd(mine)",

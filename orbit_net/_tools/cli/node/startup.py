@@ -26,7 +26,6 @@ from orbit_net._base.termination import (
     call_later,
     can_handle_signals,
     exit_after_logging,
-    has_default_action,
     is_duplicate,
 )
 from orbit_net._rpc.server.signals import update_wakeup_fd
@@ -51,6 +50,7 @@ class CommandStartup(Startup):
         self._watchdog: _Watchdog | None = None
         handler = signal.getsignal(signal.SIGINT)
         self._loop_handler: Any = handler if is_default_interrupt_handler(handler) else None
+        self._has_loop_run = False
         self._interrupted_at: float | None = None
 
     async def run(self, main: Callable[..., Coroutine[Any, Any, None]], *args: Any) -> None:
@@ -89,7 +89,10 @@ class CommandStartup(Startup):
         self._loop_handler(number, frame)
 
     def _on_signal_in_thread(self, number: int) -> None:
-        if number == signal.SIGTERM and has_default_action(number):
+        if number == signal.SIGTERM and self._is_installed():
+            self._has_loop_run = False
+            with suppress(RuntimeError):  # the loop has closed
+                self._call_soon(self._on_loop_run)
             call_later(STOP_TIMEOUT, self._exit_if_unhandled)
         elif number == signal.SIGINT and self._loop_handles_interrupts():
             self._count_interrupt()
@@ -100,8 +103,12 @@ class CommandStartup(Startup):
         elif not is_duplicate(self._interrupted_at):
             call_later(_INTERRUPT_TIMEOUT, _exit_for_interrupt)
 
+    def _on_loop_run(self) -> None:
+        self._has_loop_run = True
+
     def _exit_if_unhandled(self) -> None:
-        if self._is_starting and self.first_at is None:
+        # If the loop has run but the handler has not, the signal was that of a child which shares the wakeup fd.
+        if self._is_starting and self.first_at is None and not self._has_loop_run:
             force_exit()
 
 
