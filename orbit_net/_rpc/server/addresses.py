@@ -50,7 +50,7 @@ class ServerAddresses:
         if isinstance(address, TcpAddress):
             if is_ipv6_wildcard(address):
                 return await self._bind_wildcard(tasks, address, reuse_port)
-            if address.port in self._fallbacks and address.literal and ":" not in address.host:
+            if address.port in self._fallbacks and ":" not in address.host:
                 await self._close_fallback(address.port)
         return await listen(address, backlog=self._backlog, reuse_port=reuse_port)
 

@@ -148,7 +148,8 @@ async def bind_ipv6_wildcard(port: int, options: BindOptions) -> list[socket.soc
     # address beside ::1.
     if not _can_bind_ipv6("::") or not await _resolves_ipv6_wildcard(socket.AF_UNSPEC):
         return bind_endpoints(_WILDCARDS, port, options)
-    if not _can_bind_ipv6("::1") and not await _resolves_ipv6_wildcard(socket.AF_INET6) and _is_loopback_up():
+    has_ipv6 = _can_bind_ipv6("::1") or await _resolves_ipv6_wildcard(socket.AF_INET6)
+    if not has_ipv6 and _is_loopback_up() and not options.reuse_port:  # a shared port may be another server's
         # There is only IPv4 loopback. A network may still come up, whose IPv4 clients must not get in.
         with suppress(OSError):  # the program may have another server on that port
             return bind_endpoints([_LOOPBACK_IPV4, _ANY_IPV6], port, options)

@@ -66,6 +66,10 @@ async def main():
         async with Server([]) as first, Server([]) as second:
             [target] = await first.listen("127.0.0.1:0")
             await second.listen(target.replace("127.0.0.1", "[::]"))
+    if sys.argv[2] == "loopback without IPv6":
+        assert await versions("[::]", "localhost") == "4"
+        async with Server([]) as server:
+            assert (await server.listen("[::]:0", reuse_port=True))[0].startswith("[::]")
     if sys.argv[2] != "no hosts file":
         async with GrpclibServer([]) as adapter:
             await adapter.start("localhost", 0)
