@@ -18,7 +18,7 @@ import pytest
 from hypothesis import is_hypothesis_test, seed, settings
 
 from support.platforms import WINDOWS, WINE
-from support.seeding import SEED, seed_randomness
+from support.seeding import FIXED_SEED, SEED, seed_randomness
 
 CPYTHON = sys.implementation.name == "cpython"
 MAX_SOCKET_FOLDER = 80
@@ -105,7 +105,8 @@ def seeded_randomness(request):
     if isfunction(request.function) and is_hypothesis_test(request.function) and settings.default.derandomize:
         seed(request.node.name)(request.function)  # its own seed for a test with parameters includes the path
     with pytest.MonkeyPatch.context() as monkeypatch:
-        seed_randomness(monkeypatch, request.node.name)
+        run_seed = FIXED_SEED if "repeatable" in request.fixturenames else SEED
+        seed_randomness(monkeypatch, request.node.name, run_seed)
         yield
 
 
@@ -147,14 +148,14 @@ def socket_folder():
 
 @pytest.fixture
 def repeatable(monkeypatch):
-    """Make the figures of a test in virtual time the same in each run.
+    """Make the figures of a test in virtual time the same in each run, whatever its seed.
 
     They depend on the order in which trio runs ready tasks. They also depend on the time at which the clock starts,
     because its rounding decides which of two timers is first. That is a power of two, and fixed for 12 days of uptime.
     """
     monkeypatch.setattr("orbit_net.testing.clock._round_instant", lambda now: 2.0 ** max(20, frexp(now)[1]))
     monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
-    monkeypatch.setattr("trio._core._run._r", Random(SEED))
+    monkeypatch.setattr("trio._core._run._r", Random(FIXED_SEED))
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import anyio
 
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.status import Status
-from support.seeding import SEED
+from support.seeding import FIXED_SEED
 
 
 def compute(seconds):
@@ -33,7 +33,7 @@ async def status_of(call):
 
 async def offer(call, rate, seconds, *, warm_up=0):
     """Start ``call()`` at random times whatever the replies do, and count the statuses of those after ``warm_up``."""
-    statuses, random, began, due = Counter(), Random(SEED), anyio.current_time(), 0
+    statuses, random, began, due = Counter(), Random(FIXED_SEED), anyio.current_time(), 0
 
     async def one(counts):
         status = await status_of(call)

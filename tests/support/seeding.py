@@ -7,15 +7,17 @@ import os
 import sys
 from random import Random
 
-__all__ = ["SEED", "seed_randomness"]
+__all__ = ["FIXED_SEED", "SEED", "seed_randomness"]
 
 SEED = os.environ.get("TEST_ORBIT_NET_SEED", "0")
 """Of the whole run; ``make flaky`` has another one for each."""
+FIXED_SEED = "0"
+"""Of tests that bound a statistic, such as goodput. Any useful bound is missed by some random inputs."""
 
 
-def seed_randomness(monkeypatch, name):
-    """Seed the library's default random generators from :data:`SEED` and ``name``."""
-    source, seed = Random(f"{SEED} {name}"), Random.seed
+def seed_randomness(monkeypatch, name, run_seed=SEED):
+    """Seed the library's default random generators from ``run_seed`` and ``name``."""
+    source, seed = Random(f"{run_seed} {name}"), Random.seed
 
     def seeded(random, a=None, version=2):
         # The caller is Random.__init__. Others keep what they ask for: hypothesis when it searches, names of files.

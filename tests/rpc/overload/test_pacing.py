@@ -21,7 +21,7 @@ from orbit_net.status import Status
 from orbit_net.testing import MemoryConnector, VirtualClock
 from support.echo import Echo, EchoStub, RawCodec
 from support.load import burst, compute, offer, status_of
-from support.seeding import SEED
+from support.seeding import FIXED_SEED
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repeatable", "virtual_time")]
 
@@ -55,7 +55,7 @@ async def callers(connections, *interceptors, streams=10_000):
         AsyncExitStack() as stack,
     ):
         options = {"codec": RawCodec(), "connector": MemoryConnector(tasks, server.serve_stream)}
-        channels = [Channel("server:1", random=Random(SEED), **options) for _ in range(connections)]
+        channels = [Channel("server:1", random=Random(FIXED_SEED), **options) for _ in range(connections)]
         yield [partial(call, await stack.enter_async_context(channel)) for channel in channels]
 
 

@@ -18,7 +18,7 @@ from support.simulation.violation import InvariantViolation
 
 pytestmark = pytest.mark.once
 
-SEEDS = int(os.environ.get("ORBIT_NET_RAFT_SEEDS", "4"))
+SEEDS = int(os.environ.get("TEST_ORBIT_NET_RAFT_SEEDS", "4"))
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from orbit_net.model import NodeStatus
 from orbit_net.status import Status
 from support.leased_cluster import leased
 from support.load import burst, compute, offer
-from support.seeding import SEED
+from support.seeding import FIXED_SEED
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repeatable")]
 
@@ -192,7 +192,7 @@ async def test_no_turn_starts_after_its_deadline(method, actors):
 )
 async def test_overloaded_node_keeps_its_goodput_and_sheds_without_retries(method, actors):
     async with running() as (client, _):
-        random = Random(SEED)
+        random = Random(FIXED_SEED)
 
         def call():
             return getattr(client.actor(Worker, random.randrange(actors), timeout=1), method)()
