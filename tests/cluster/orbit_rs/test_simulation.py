@@ -16,7 +16,7 @@ from support.simulation.violation import InvariantViolation
 
 pytestmark = pytest.mark.once
 
-TURNS = int(os.environ.get("ORBIT_NET_MIXED_TURNS", "5000"))
+TURNS = int(os.environ.get("TEST_ORBIT_NET_MIXED_TURNS", "5000"))
 
 
 def committed(seed, doubles, nodes=3, *, trusted=()):
