@@ -158,6 +158,7 @@ def test_bound_address_of_an_asterisk_stays_on_loopback_and_warns(caplog, monkey
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])  # trio itself rejects such sockets
+@pytest.mark.posix("the selector loop; the proactor itself fails under this mock")
 async def test_server_listens_while_a_mock_wraps_the_socket_class():
     async with Server([]) as server:
         with mock.patch("socket.socket", wraps=socket.socket):
