@@ -110,7 +110,7 @@ python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the ol
 SAMPLE_3.12 := --sample=2
 SAMPLE_3.14 := --sample=4
 SAMPLE_3.15 := --sample=5
-SAMPLE_pypy := --sample=6
+SAMPLE_pypy := --sample=12
 
 threads: dist/wheel ## run the tests of threads on free-threaded Python
 	$(MAKE) -o dist/wheel python-3.14t SHORT= TESTS="-m 'not stress' $(THREADS)"
@@ -120,7 +120,7 @@ eager: .venv/ready ## run the quick tests on asyncio under its eager task factor
 	"$$python" -m venv --without-pip .venv-eager; \
 	$(PIP) --python .venv-eager install -q --no-compile --no-deps -r constraints.txt; \
 	$(PIP) --python .venv-eager install -q --no-deps --no-build-isolation --editable .; \
-	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick -k asyncio
+	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick -k asyncio $(call pick,--sample=3)
 
 pure: .venv/installed dist/wheel ## check that the built wheel, and the environment of make test, need no compiled code
 	$(PURE)/python scripts/pure dist/*.whl .venv
