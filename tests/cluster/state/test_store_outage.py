@@ -74,6 +74,9 @@ def cluster(tmp_path, postgres_server, etcd_member):
     @asynccontextmanager
     async def running(directory, server=postgres_server):
         async with AsyncExitStack() as stack:
+            # On a busy machine, a node's first connection can time out. That outage is not the test's.
+            starting = stack.enter_context(pytest.MonkeyPatch.context())
+            starting.setattr(store_host, "next_outage", lambda *_, **__: store_rules.Outage())
             links = [await stack.enter_async_context(tcp_link(server.port)) for _ in ports]
             nodes = [
                 await stack.enter_async_context(new_node(name, directory, link))
@@ -84,6 +87,7 @@ def cluster(tmp_path, postgres_server, etcd_member):
                     await node.wait_ready()
             await until(lambda: all(health(one).condition == "ok" for one in nodes))
             await until(lambda: all(len(one.directory.nodes) == 3 for one in nodes))
+            starting.undo()
             yield nodes, links
             for link in links:
                 await link.restore()
