@@ -182,9 +182,10 @@ class LoopThread:
         self._submit(lambda: self._loop.call_soon(_in_asyncio, function, args, context=context))
 
     def dismiss(self, resource: Openable) -> None:
-        """Close a resource in the background. Neither waits nor raises."""
+        """Close a resource in the background. Never raises, and waits only in uWSGI's master."""
         with suppress(ConfigurationError):
             self._submit(partial(self._spawn, self._close, resource))
+            self.threads.prepare_for_fork()
 
     def _submit(self, job: Callable[[], object]) -> None:
         # Not call_soon_threadsafe, which swallows every OSError, such as the TimeoutError of a signal handler.

@@ -26,6 +26,7 @@ from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_a
 from orbit_net._base.aio.threads import has_own_executor, run_lookup
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._base.fork import notice_fork
+from orbit_net._rpc.sync.prefork import IdleSelector, is_uwsgi_master
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -65,6 +66,7 @@ class Threads:
         """Whether the threads are greenlets."""
         self._start = _thread.start_new_thread
         self._frozen = False
+        self._idle_selector: IdleSelector | None = None
         self._helpers: set[int] = set()
         self._never = threading.Lock()
         self._never.acquire()
@@ -119,10 +121,16 @@ class Threads:
         step, deadline = _POLL if polling else _WAIT_SLICE, time.monotonic() + timeout
         while (step := min(step, deadline - time.monotonic())) > 0 and not unless():
             if lock.acquire(blocking=False) if polling else lock.acquire(timeout=step):
+                self.prepare_for_fork()
                 return True
             if polling:
                 time.sleep(step)
         return lock.acquire(blocking=False)
+
+    def prepare_for_fork(self) -> None:
+        """In uWSGI's master, wait until the event loop is idle: see :mod:`prefork`."""
+        if self._idle_selector is not None:
+            self._idle_selector.wait_until_idle()
 
     def run_loop(self, main: Callable[[], Awaitable[None]]) -> None:
         """Run ``main()`` on a new asyncio event loop in this thread."""
@@ -137,6 +145,9 @@ class Threads:
             factory = (
                 asyncio_module().ProactorEventLoop if sys.platform == "win32" else asyncio_module().SelectorEventLoop
             )
+            if is_uwsgi_master():
+                self._idle_selector = IdleSelector()
+                factory = partial(factory, self._idle_selector)
             anyio.run(with_executor, backend_options={"loop_factory": factory})
             return
         outer = _LoopState()

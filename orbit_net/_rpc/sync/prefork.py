@@ -1,0 +1,54 @@
+"""Lets the loop's thread become idle before uWSGI's master forks.
+
+If a thread is waiting for the GIL during a fork from C, the child hands the GIL to that thread, which it does not have,
+and hangs before any code can notice. The loop's thread waits like that right after it has woken a caller, and a call is
+often the last thing that a site does on import. No hook precedes the fork, so in the master each caller waits instead.
+"""
+
+from __future__ import annotations
+
+import selectors
+import sys
+import threading
+from time import monotonic, sleep
+from typing import Final
+
+_QUIET: Final = 0.02
+"""Seconds without activity after which no acknowledgement or trailer of a nearby peer is expected any more."""
+_BUDGET: Final = 3.0
+"""Seconds that callers wait in total, so that a site with many calls or a busy loop still starts promptly."""
+
+
+def is_uwsgi_master() -> bool:
+    """Return whether uWSGI runs this process, and not as a worker."""
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0
+
+
+class IdleSelector(selectors.DefaultSelector):
+    """A selector that tells the main thread when its event loop is idle."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._current_wait: object | None = None
+        self._budget = _BUDGET
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """Wait for events, without the GIL."""
+        self._current_wait = None if timeout == 0 else object()
+        try:
+            return super().select(timeout)
+        finally:
+            self._current_wait = None
+
+    def wait_until_idle(self) -> None:
+        """In the master's main thread, which is the one that forks, wait until the loop has been idle for a moment."""
+        if not is_uwsgi_master() or threading.get_ident() != threading.main_thread().ident:
+            return
+        while self._budget > 0:
+            wait = self._current_wait
+            began = monotonic()
+            sleep(_QUIET)
+            self._budget -= monotonic() - began
+            if wait is not None and wait is self._current_wait:
+                return
