@@ -205,10 +205,6 @@ class StartQueue:
         """Whether the present round has used up the allowance."""
         self._others = 0.0
 
-    def is_open(self) -> bool:
-        """Return whether work may start without a ticket."""
-        return self.allowance > 0 and not self.waiting and not self.booked
-
     def delay(self, now: float, lane: Lane | None = None) -> float:
         """Return how long the oldest work has waited, in one lane or in all."""
         tickets = self.waiting if lane is None else self._lanes[lane].tickets
@@ -227,7 +223,7 @@ class StartQueue:
             return True
         # As of the last round. The oldest call is always close to the limit, and a round must not lose its choice.
         limit = self._limits.get(ticket.kind)
-        return limit is not None and self._round_at - ticket.arrived > limit.seconds(self._round_at)
+        return limit is not None and limit.sheds(self._round_at, self._round_at - ticket.arrived)
 
     def start(self, ticket: Ticket, now: float) -> None:
         """Remove the ticket of work that runs now."""

@@ -33,7 +33,7 @@ class ThreadTicket:
         limit = self._pacer.thread_limits.get(self._kind)
         if limit is not None and waited < _NO_WAIT:
             limit.reset()
-        self._is_shed = limit is not None and waited > limit.seconds(self._queued_at + waited)
+        self._is_shed = limit is not None and limit.sheds(self._queued_at + waited, waited)
         return not self._is_shed
 
     def end(self) -> None:

@@ -49,6 +49,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.aio.steps import Steps
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._base.switches import is_load_control_on
 from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of
 from orbit_net._rpc.overload.pacer import BUSY
 
@@ -169,7 +170,7 @@ class Work(Steps):
             pacer.allowance -= seconds
             if self._booked is not None:  # the step was held back after an await
                 self._note_step(seconds)
-            elif not has_ended and self._name in pacer.spacings:
+            elif not has_ended and self._name in pacer.spacings and is_load_control_on():
                 self._booked = pacer.book(self._name, pacer.backend.clock(), now)
         elif seconds > _COMPUTING:
             # The loop does not say when a task became ready, so take the earliest time at which it can have.
@@ -209,7 +210,9 @@ class Work(Steps):
         """Return whether this call of the connection ``source`` may run. Needed only if the pacer has any limits."""
         pacer = self._pacer
         limit = pacer.running_limits.get(kind_of(self._name, timeout))
-        if limit is None or limit.admit(self, source, pacer.backend.clock()):
+        if limit is None or not is_load_control_on():
+            return True
+        if limit.admit(self, source, pacer.backend.clock()):
             self.limit = limit
             return True
         pacer.report_shed(self._name, "its calls wait for the event loop or for other actors")

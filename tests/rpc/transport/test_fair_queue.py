@@ -191,6 +191,18 @@ async def test_piece_overtakes_the_backlog_of_one_connection_and_larger_pieces_o
     assert work.longest <= FEW
 
 
+async def test_no_piece_waits_with_load_control_off(work, monkeypatch):
+    monkeypatch.setenv("ORBIT_NET_LOAD_CONTROL", "off")
+    async with watched(work) as tasks:
+        await turns(2)
+        for number in range(100):
+            tasks.start_soon(run_piece, work, number, LARGE)
+            tasks.start_soon(current_fair_queue().wait, number, LARGE)
+        await turns(2)
+        assert work.pieces == 100
+        assert not current_fair_queue()._waiting
+
+
 async def test_large_piece_is_not_starved_by_small_ones(work):
     async def repeat(source):
         while True:

@@ -23,7 +23,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.actors.chain import calling
-from orbit_net._cluster.actors.hosting.leased_work import LeasedWork
+from orbit_net._cluster.actors.hosting.leased_work import LeasedWork, protect_lease
 from orbit_net._cluster.model.message import REMIND
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.start_queue import Lane
@@ -52,6 +52,8 @@ class Admission:
         self, reference: AddressableReference, type_name: str, quarantine: Quarantine, *, is_leased: bool
     ) -> None:
         self.pacer = current_pacer()
+        if is_leased:
+            protect_lease(self.pacer)
         self.quarantine = quarantine
         self.has_waited = False
         """Whether the next turn has passed the pacer once already, for the actor's ``on_activate``."""

@@ -30,8 +30,15 @@ from orbit_net._rpc.overload.work import Work
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
+    from orbit_net._rpc.overload.pacer import Pacer
+
 _STALL: Final = 0.25
 """Seconds of user code in one pass after which resumed methods wait. A lease renewal needs several passes."""
+
+
+def protect_lease(pacer: Pacer) -> None:
+    """Make calls wait for their start on a stalled loop, even if load control is off."""
+    pacer.max_stall = _STALL
 
 
 class LeasedWork(Work):

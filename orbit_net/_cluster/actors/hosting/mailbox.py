@@ -108,7 +108,7 @@ class Mailbox:
             if self._limits is None:
                 return turn
             limit = self._limits.get(_kind(turn))
-            if limit is None or now - turn.arrived <= limit.seconds(now):
+            if limit is None or not limit.sheds(now, now - turn.arrived):
                 self._taken = turn, now
                 return turn
             self._on_shed(turn)

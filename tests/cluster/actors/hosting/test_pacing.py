@@ -131,6 +131,29 @@ async def test_burst_of_short_methods_succeeds_and_costs_no_lease(method, caplog
         assert "lost its lease" not in caplog.text
 
 
+@pytest.mark.parametrize(("method", "actors"), [("read", 1), ("read", 100), ("peek", 100), ("after_await", 100)])
+async def test_burst_costs_no_lease_with_load_control_off(method, actors, caplog, monkeypatch):
+    monkeypatch.setenv("ORBIT_NET_LOAD_CONTROL", "off")
+    async with running() as (client, _):
+        keys = count()
+        await burst(lambda: client.actor(Worker, next(keys) % actors).calls(), actors)
+        outcomes = await burst(lambda: getattr(client.actor(Worker, next(keys) % actors), method)(), 100)
+        assert outcomes == {Status.OK: 100}
+        assert "lost its lease" not in caplog.text
+
+
+@pytest.mark.parametrize(("method", "actors"), [("read", 1), ("read", 100), ("ask_hot", 100)])
+async def test_overloaded_node_sheds_nothing_with_load_control_off(method, actors, monkeypatch):
+    monkeypatch.setenv("ORBIT_NET_LOAD_CONTROL", "off")
+    async with running() as (client, _):
+        keys = count()
+
+        def call():
+            return getattr(client.actor(Worker, next(keys) % actors, timeout=1), method)()
+
+        assert set(await offer(call, 3 / COST, 4)) == {Status.OK, OrbitTimeout}
+
+
 async def test_burst_of_activations_and_deactivations_costs_no_lease(caplog):
     async with running(Hooked, actors=ActorSettings(max_turn=1)) as (client, host):
         keys = count()
