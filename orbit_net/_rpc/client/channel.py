@@ -14,6 +14,7 @@ from orbit_net._base.aio.lifecycle import Openable, entered_twice
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
+from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
@@ -276,6 +277,7 @@ class Channel(compat.CallMaker, Openable):
         instance("settings", settings, ChannelSettings)
         capable("codec", codec, ("encode", "decode"))
         check_interceptors(interceptors, "client")
+        check_load_control()
         if balancing is not None:
             from orbit_net._rpc.client.balancer.config import check_balancing  # noqa: PLC0415 - rarely needed
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.fork import close_in_child
+from orbit_net._base.switches import load_control
 from orbit_net._rpc.server.worker_program import (
     BLOCKED_SIGNALS,
     CLOSE,
@@ -134,7 +135,7 @@ class WorkerProcess(Worker):
         super().__init__(number, changed)
         from multiprocessing import get_context  # noqa: PLC0415 - only needed with workers
 
-        arguments = (plan, sockets, self._child_control)
+        arguments = (plan, sockets, self._child_control, load_control.in_code)
         self._process = get_context("spawn").Process(target=run_worker, args=arguments, name=f"worker-{number}")
 
     def _start(self) -> None:

@@ -13,6 +13,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.fork import close_in_child, reset_signal_in_child
+from orbit_net._base.switches import set_load_control
 from orbit_net._rpc.server.memory.budget import worker_count
 from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net._rpc.server.startup import Startup
@@ -56,8 +57,10 @@ class WorkerPlan:
     workers: int = 1
 
 
-def run_worker(plan: WorkerPlan, sockets: ProcessSockets, control: socket) -> None:
+def run_worker(plan: WorkerPlan, sockets: ProcessSockets, control: socket, load_control: bool | None = None) -> None:
     """Serve until ordered to stop, or until the supervisor closes its end of ``control``."""
+    if load_control is not None:
+        set_load_control(load_control)
     # Ctrl-C and a terminal hangup reach the whole process group. The supervisor handles them.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)

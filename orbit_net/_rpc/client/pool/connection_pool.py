@@ -15,6 +15,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
+from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import capable, duration, instance
 from orbit_net._rpc.client.balancer.config import check_balancing
 from orbit_net._rpc.client.call_counters import CallStats
@@ -128,6 +129,7 @@ class ConnectionPool(Openable):
         instance("breaker", breaker, BreakerPolicy)
         capable("codec", codec, ("encode", "decode"))
         check_balancing("balancing", balancing)
+        check_load_control()
         self.config = config or TransportConfig()
         self.balancing = balancing
         self.closed = False
