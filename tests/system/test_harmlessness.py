@@ -1,6 +1,6 @@
-"""Overload control does not harm a healthy program: seeded workloads run without it and with it, in virtual time.
+"""Load control does not harm a healthy program: workloads run with its switch off and on, in virtual time.
 
-``TEST_ORBIT_NET_WORKLOADS=500`` tries more of them.
+``TEST_ORBIT_NET_WORKLOADS=500`` tries more of the seeded ones.
 """
 
 import os
@@ -11,8 +11,9 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._rpc.overload.pacer import Pacer
 from orbit_net.status import Status
+from support.embedded import HOSTS, PROGRAMS, run_embedded
+from support.load_control import load_control
 from support.seeding import SEED
 from support.workloads import REFUSED, SECONDS, THREADS, Script, Stream, draw, serving
 
@@ -20,14 +21,15 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repe
 
 WORKLOADS = int(os.environ.get("TEST_ORBIT_NET_WORKLOADS", "12"))
 SLACK = 2.5
+MAX_SLOWDOWN = 1.5
 seeds = pytest.mark.parametrize("number", range(WORKLOADS))
 
 
 async def healthy_workload(number):
     """Return a workload whose timeouts are ``SLACK`` times the worst latency of each stream without control."""
     workload = draw(f"{SEED} {number}")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Pacer, "is_open", lambda _: True)
+    with load_control(False), pytest.MonkeyPatch.context() as patch:
+        # The switch leaves the protection of leases on, which must be harmless too.
         patch.setattr("orbit_net._cluster.actors.hosting.leased_work._STALL", inf)
         async with serving(replace(workload, is_limited=False)) as harness:
             results = await harness.run(workload)
@@ -56,6 +58,18 @@ def flood(stream, load):
         interval = cost / load
     count = int(4 * stream.timeout / interval)
     return replace(stream, calls=[(number * interval, script) for number in range(count)])
+
+
+@pytest.mark.parametrize("host", HOSTS)
+@pytest.mark.parametrize("program", PROGRAMS)
+async def test_embedded_program_gives_the_same_results_in_about_the_same_time(program, host):
+    with load_control(False):
+        expected, plain_seconds = await run_embedded(program, HOSTS[host])
+    assert not any(isinstance(result, Status) for result in expected.values())
+    with load_control(True):
+        results, seconds = await run_embedded(program, HOSTS[host])
+    assert results == expected
+    assert seconds <= MAX_SLOWDOWN * plain_seconds
 
 
 @seeds
