@@ -2,6 +2,8 @@
 
 A task whose next message is always ready never has to wait, so it would keep all other tasks from running. Such a task
 yields after 10 ms or 64 messages, whichever comes first.
+
+Beside other tasks that take long, 10 ms per pass would be too little. Queued work then gets :func:`share_beside`.
 """
 
 from __future__ import annotations
@@ -13,6 +15,15 @@ BUDGET: Final = 0.01
 """Seconds of user code after which the runtime gets the event loop. A health check needs about three such passes."""
 _MAX_MESSAGES: Final = 64
 """Messages after which a task yields even if the clock has not advanced, as in virtual time."""
+MAX_SHARE: Final = 0.25
+"""The most seconds that queued work gets in one pass. A pause of the whole process must not be followed by a stall."""
+_SHARE_OF_LOOP: Final = 2
+"""Seconds that queued work earns for each second that other tasks have run. It then takes 1.5 times as long."""
+
+
+def share_beside(others: float) -> float:
+    """Return the seconds that queued calls, or queued input, have earned while other tasks ran for ``others``."""
+    return min(_SHARE_OF_LOOP * others, MAX_SHARE)
 
 
 class Burst:

@@ -56,7 +56,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
-from orbit_net._rpc.burst import BUDGET
+from orbit_net._rpc.burst import BUDGET, MAX_SHARE, share_beside
 from orbit_net._rpc.overload.limits import Kind, Outcome, WaitLimit, has_timed_out
 from orbit_net._rpc.overload.spacing import Spacing
 
@@ -71,16 +71,10 @@ _PER_PASS: Final = 0.002
 """The least allowance that a pass earns, in seconds. An empty pass costs 1 to 3 % of that."""
 _MAX_DEBT: Final = 0.064
 """Seconds of one long step that have to be earned back. That takes 32 passes, which is enough for a save."""
-_MAX_ALLOWANCE: Final = 0.25
-"""The most that one pass earns, in seconds. A pause of the whole process must not be followed by a stall."""
-_SHARE_OF_LOOP: Final = 2
-"""Seconds that queued work earns for each second that other tasks have run."""
 _SHARE_OF_OLDEST: Final = 2
 """Seconds that the oldest work gets for each second in which connections take turns."""
 _PER_WAKEUP: Final = 0.0002
 """Seconds of other tasks for which a round may try one more ticket. A vain try costs a tenth of that."""
-_PASSES_PER_ROUND: Final = 2
-"""Passes whose earnings may add up while work waits. On trio, a round may need two passes."""
 _ROUND_GROWTH: Final = 2
 """The factor by which a round grows if the last one left allowance unused. Doubling finds the size in a few rounds."""
 
@@ -260,7 +254,7 @@ class StartQueue:
         if seconds and spacing.opens_at > now:
             self.booked.add(method)
         if self.waiting:
-            self._lanes[self._lane].charge(min(seconds, _MAX_ALLOWANCE))
+            self._lanes[self._lane].charge(min(seconds, MAX_SHARE))
         return seconds
 
     def settle(self, method: str, now: float, real_now: float, booked: float, computed: float | None) -> None:
@@ -284,11 +278,11 @@ class StartQueue:
         used = self._granted - self.allowance
         self._is_spent = self._is_spent or self.allowance <= 0
         self._others = max(0.0, seconds - used)
-        earned = min(max(_PER_PASS, _SHARE_OF_LOOP * self._others), _MAX_ALLOWANCE)
+        earned = max(_PER_PASS, share_beside(self._others))
         most = BUDGET
         if self.waiting:
-            self._lanes[self._lane].charge(min(used, _MAX_ALLOWANCE))
-            most = max(BUDGET, min(_PASSES_PER_ROUND * earned, _MAX_ALLOWANCE))
+            self._lanes[self._lane].charge(min(used, MAX_SHARE))
+            most = MAX_SHARE
         carried_over = max(self.allowance, -_MAX_DEBT)
         self.allowance = min(carried_over + earned, most)
         self._granted = self.allowance

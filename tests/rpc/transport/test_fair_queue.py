@@ -6,6 +6,7 @@ Only the pieces advance the stopwatch, so the tests count work per pass.
 import gzip
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import anyio
 import anyio.lowlevel
@@ -27,6 +28,7 @@ from orbit_net.server import Server
 from support import rawframes as raw
 from support.certificates import Site
 from support.echo import Echo, EchoStub, RawCodec
+from support.load import burst
 from support.memory import HANG, MemoryConnector, memory_pair
 from support.rawpeer import HELLO, request_headers
 from support.settle import turns, until
@@ -228,8 +230,8 @@ async def test_rounds_grow_beside_a_host_with_long_passes(work):
         for number in range(600):
             tasks.start_soon(run_piece, work, number, LARGE, None, 0.001)
         await work.reach(600)
-    assert work.passes < 80
-    assert work.longest < 100
+    assert work.passes < 30
+    assert work.longest < 300
 
 
 @pytest.mark.slow
@@ -304,6 +306,29 @@ async def test_messages_of_many_streams_are_decoded_a_few_per_pass(
             tasks.start_soon(peer.send, sent(calls, body * messages))
         await work.reach(60 * messages)
     assert work.longest <= FEW
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("poll", [0.02, 0.1])
+@pytest.mark.parametrize("passes_per_poll", [1, 3])
+async def test_streams_keep_their_share_beside_a_host_that_polls(work, poll, passes_per_poll, anyio_backend_name):
+    streams = 40
+    messages = 30
+
+    async def host():
+        await work.reach(1)
+        while work.pieces < streams * messages:
+            work.seconds += poll
+            await turns(passes_per_poll)
+
+    async with serving(work) as (server, tasks, _):
+        connector = MemoryConnector(tasks, server.serve_stream)
+        async with Channel("server:1", codec=RawCodec(), connector=connector) as channel:
+            tasks.start_soon(host)
+            await burst(partial(EchoStub(channel).sum, [COSTLY] * messages), streams)
+    assert work.pieces == streams * messages
+    slowdown = 2.2 if anyio_backend_name == "trio" else 1.6  # on trio, a round may need two passes
+    assert work.seconds < slowdown * work.pieces * COST
 
 
 @pytest.mark.parametrize("content_type", PROTOCOLS)
