@@ -233,6 +233,18 @@ def test_pure_protobuf_passes_the_self_check_of_the_compiled_codec(monkeypatch):
     assert output_of("from orbit_net._rpc.codec import pb2_check; print(pb2_check.matches_protobuf())") == ["True"]
 
 
+@relies_on("_betterproto", "_from_binary", "_merge_from_binary", "_SetListener", "_fields_by_tag", "_message_listener")
+@pytest.mark.once
+@pytest.mark.slow
+@pytest.mark.parametrize("library", ["betterproto2", "google", "protobuf"])
+def test_parser_passes_the_self_check_of_merging(library, monkeypatch):
+    """_rpc/codec/merging/: passes a large message to the library's parser in pieces."""
+    pytest.importorskip(library, reason=f"not applicable: {library} is not installed")
+    monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
+    program = f"from orbit_net._rpc.codec.merging import choice; print(choice.passes_self_check({library!r}))"
+    assert output_of(f"import sys; sys.modules['protobuf_ext'] = None; {program}") == ["True"]
+
+
 @relies_on("_sock", "CoreConnection")
 @pytest.mark.once
 def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():

@@ -52,6 +52,16 @@ OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
     "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
+    "_rpc/codec/merging/betterproto.py": {"_betterproto"},
+    "_rpc/codec/merging/buf.py": {"_from_binary", "_merge_from_binary"},
+    "_rpc/codec/merging/google.py": {
+        "_InternalParse",
+        "_SetListener",
+        "_concrete_class",
+        "_fields_by_tag",
+        "_message_listener",
+        "_unknown_fields",
+    },
     "_rpc/codec/pb2/functions.py": {
         "_InternalParse",
         "_Listener",

@@ -609,7 +609,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             else:
                 message = self._context.codec.decode(content, self._reply_type)
         except CodecError as error:
-            raise self._call.error(Failure(*decode_failure(f"the reply of {self.method}", error)), error) from error
+            status, text = decode_failure(f"the reply of {self.method}", error, self._context.codec)
+            raise self._call.error(Failure(status, text), error) from error
         if self._hooks.sees_messages:
             message = await self._hooks.received(message)
         return message

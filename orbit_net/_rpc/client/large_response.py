@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._rpc.codec.meter import reports_work
+from orbit_net._rpc.codec.codec import steps_of
 from orbit_net._rpc.reading.lanes import Sender
 from orbit_net._rpc.reading.reading import Reading, Supervisor
 
@@ -28,7 +28,7 @@ def new_reading(
         content,
         lambda whole: codec.decode(whole, cls),
         Sender("response", "" if peer is None else peer.host, str(peer)),
-        is_metered=reports_work(codec),
+        steps=steps_of(codec, cls),
         on_inflated=None if meter is None else meter.on_inflated,
     )
 

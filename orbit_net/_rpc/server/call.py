@@ -19,9 +19,9 @@ from grpclib.metadata import Deadline
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
-from orbit_net._rpc.codec.codec import decode_failure
+from orbit_net._rpc.codec.codec import decode_failure, steps_of
 from orbit_net._rpc.codec.generators.expansion import widest
-from orbit_net._rpc.codec.meter import SMALL, reports_work
+from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
@@ -341,7 +341,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         try:
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
-            raise self._unreadable(*decode_failure("the request message", error)) from error
+            raise self._unreadable(*decode_failure("the request message", error, self._context.codec)) from error
         if size * widest.expansion > _MUCH_MEMORY:
             self._context.memory.note_small(size)
         return await self._pass_hooks(message, data) if self._hooks.sees_messages else message
@@ -361,7 +361,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             data,
             lambda whole: codec.decode(whole, cls),
             self._sender(),
-            is_metered=reports_work(codec),
+            steps=steps_of(codec, cls),
             on_inflated=on_inflated,
         )
 
@@ -375,7 +375,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         except MessageError as error:
             raise self._not_inflated(error) from None
         except CodecError as error:
-            raise self._unreadable(*decode_failure("the request message", error)) from error
+            raise self._unreadable(*decode_failure("the request message", error, self._context.codec)) from error
         finally:
             if reading.has_ended:
                 self._unfinished = None

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from orbit_net._rpc.codec.codec import MessageCodec
+from orbit_net._rpc.codec.codec import MessageCodec, decode_steps
 from orbit_net._rpc.http2.peer_timeouts import StallBudget
 from orbit_net.status import Status
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Executor
 
     from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.codec.steps import Steps
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.interceptor import CallHooks
     from orbit_net._rpc.server.drain import DrainNotifier
@@ -63,8 +64,6 @@ class _Bytes:
 class _JsonAsBytes:
     """Converts between a web client's JSON and the binary messages of a handler that serializes them itself."""
 
-    _reports_work = True
-
     def __init__(self, json: AnyCodec) -> None:
         self._json = json
         self._binary = MessageCodec()
@@ -74,6 +73,12 @@ class _JsonAsBytes:
 
     def decode(self, data: bytes, cls: Any) -> bytes:
         return data if cls is bytes else self._binary.encode(self._json.decode(data, cls), cls)
+
+    def _decode_steps(self, data: bytes, cls: Any) -> Steps:
+        if cls is bytes:
+            return data
+        message = yield from decode_steps(self._json, data, cls)
+        return self._binary.encode(message, cls)
 
 
 @dataclass(frozen=True)

@@ -10,6 +10,7 @@ from orbit_net.proto.orbit.node import ResolveTransactionResponse as Names
 from orbit_net.server import ServerSettings, Service, current_call
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor
+from support.batches import echo, messages, serving
 from support.echo import Echo
 from support.memory import in_memory
 
@@ -38,6 +39,28 @@ async def test_explicit_max_elements_is_not_raised_by_the_message_size_limit():
     with pytest.raises(RpcError, match=r"more than 10 elements \(max_elements\)") as raised:
         await mirrored(100, codec=Codec(max_elements=10), server_settings=ServerSettings(max_receive_message=1 << 30))
     assert raised.value.status is Status.RESOURCE_EXHAUSTED
+
+
+@pytest.mark.parametrize("codec", [None, Codec])
+@pytest.mark.parametrize(("side", "settings"), [("server", ServerSettings), ("channel", ChannelSettings)])
+async def test_each_remedy_that_the_element_limit_names_works(side, settings, codec, monkeypatch):
+    monkeypatch.setattr("orbit_net._rpc.codec.codec._ELEMENTS", 5)
+    sent = messages().Batch(rows=[messages().Row()] * 300)
+
+    async def call(**options):
+        generous = {"codec": Codec(max_elements=1_000)}
+        sides = {"server": generous, "channel": generous, side: options}
+        async with serving(**sides["server"]) as (_, connect):
+            try:
+                return await echo(await connect(**sides["channel"]), sent)
+            except RpcError as error:
+                return error
+
+    error = await call(codec=codec and codec())
+    assert "codec=Codec(max_elements=" in error.message
+    assert await call(codec=Codec(max_elements=1_000)) == sent
+    larger = await call(codec=codec and codec(), settings=settings(max_receive_message=2**30))
+    assert ("max_receive_message" in error.message) == (larger == sent) == (codec is None)
 
 
 @pytest.mark.parametrize("compression", [None, "gzip"])

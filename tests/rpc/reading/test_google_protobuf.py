@@ -7,21 +7,16 @@ from support.programs import output_of
 pytestmark = [pytest.mark.slow, pytest.mark.once]
 
 PROGRAM = """
-from functools import partial
-
 import anyio
 from google.protobuf.descriptor_pb2 import FileDescriptorProto as File
 
-from orbit_net._rpc.reading.lanes import Sender
-from orbit_net._rpc.reading.reading import Reading
-from orbit_net.codec import Codec
+from support.readings import reading_of
 
 sent = File(message_type=[{"name": f"Row{number}"} for number in range(40_000)])
 
 
 async def main():
-    decode = partial(Codec().decode, message_type=File)
-    reading, message, polls = Reading(sent.SerializeToString(), decode, Sender("request", "", "")), None, 0
+    reading, message, polls = reading_of(sent.SerializeToString(), cls=File), None, 0
     while message is None:
         polls += 1
         with anyio.move_on_after(0):

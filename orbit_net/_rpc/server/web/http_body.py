@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.class_names import mismatch
+from orbit_net._rpc.codec.codec import decode_steps
 from orbit_net._rpc.codec.fields import fields_of, is_compilable
 from orbit_net._rpc.codec.json.codec import dump_json
 from orbit_net._rpc.server.web.cookies import escape
@@ -12,6 +13,7 @@ from orbit_net.errors import EncodeError, MessageTypeError
 
 if TYPE_CHECKING:
     from orbit_net._rpc.codec.codec import AnyCodec
+    from orbit_net._rpc.codec.steps import Steps
     from orbit_net._rpc.server.web.bindings import Binding
     from orbit_net._rpc.server.web.exchange import Exchange
     from orbit_net._rpc.server.web.schema import Field
@@ -37,8 +39,6 @@ def _is_http_body(message: str, field: Field | None) -> bool:
 class HttpBodyCodec:
     """The codec of one upload or download. ``rest`` converts the path, the query and a direction that is JSON."""
 
-    _reports_work = True
-
     def __init__(self, rest: AnyCodec, binding: Binding, exchange: Exchange) -> None:
         self._rest = rest
         self._binding = binding
@@ -52,6 +52,11 @@ class HttpBodyCodec:
         message = self._rest.decode(dump_json({"contentType": content_type}).encode(), message_type)
         _part(message, self._binding.body).data = data
         return message
+
+    def _decode_steps(self, data: bytes, cls: Any) -> Steps:
+        if is_upload(self._binding):
+            return self.decode(data, cls)
+        return (yield from decode_steps(self._rest, data, cls))
 
     def encode(self, message: Any, message_type: Any) -> bytes:
         """Return the bytes of a reply. The first reply sets the response's content type."""

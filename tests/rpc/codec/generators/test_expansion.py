@@ -14,6 +14,7 @@ from orbit_net._rpc.codec.failures import ElementLimitError
 from orbit_net._rpc.codec.json.codec import WebJsonCodec
 from orbit_net._rpc.codec.runtime import write
 from orbit_net.codec import Codec, JsonCodec
+from orbit_net.compiler import load_protos
 from orbit_net.errors import DecodeError
 from support.web import web_client
 
@@ -51,6 +52,19 @@ def copied(codec, message):
 @pytest.mark.parametrize("name", ORDINARY)
 def test_ordinary_data_is_accepted_beyond_the_default_element_limit(codec, name):
     assert copied(codec, ORDINARY[name]) == ORDINARY[name]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("codec", ["binary"], indirect=True)
+@pytest.mark.parametrize("nulls", [25, 35])
+def test_table_with_null_cells_is_accepted_at_any_size(codec, nulls, tmp_path):
+    (tmp_path / "sheet.proto").write_text("""syntax = "proto3"; package sheet;
+        message Cell { oneof kind { int64 number = 1; string text = 2; } }
+        message Row { repeated Cell cells = 1; }
+        message Table { repeated Row rows = 1; }""")
+    sheet = load_protos(tmp_path).sheet
+    table = sheet.Table([sheet.Row([sheet.Cell()] * nulls + [sheet.Cell(text="Lisbon")] * (50 - nulls))] * 200)
+    assert copied(codec, table) == table
 
 
 @pytest.mark.parametrize("name", EXPANDING)
