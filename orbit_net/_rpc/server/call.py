@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -61,9 +61,6 @@ if TYPE_CHECKING:
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
-
-_MUCH_MEMORY: Final = 262_144
-"""The bytes that a small message may take without the budget being told. A typical call never reaches it."""
 
 
 def current_call() -> ServerStream[Any, Any]:
@@ -342,8 +339,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             message: Request = self._context.codec.decode(data, self._request_type)
         except CodecError as error:
             raise self._unreadable(*decode_failure("the request message", error, self._context.codec)) from error
-        if size * widest.expansion > _MUCH_MEMORY:
-            self._context.memory.note_small(size)
+        if size * widest.expansion > self._context.memory.notable:
+            self._context.memory.note_small(self._stream, message, size)
         return await self._pass_hooks(message, data) if self._hooks.sees_messages else message
 
     async def _receive_unfinished(self, request: bytes | Reading) -> Request:
@@ -392,7 +389,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             claim.is_reading = False
             if reading.has_ended and not claim.is_closed:
                 self.message_size = len(reading.data)
-                self._context.memory.settle(claim, message, reading.memory)
+                self._context.memory.settle(claim, message, self.message_size, reading.memory)
         return message
 
     def _wrong_count(self) -> GRPCError:

@@ -1,13 +1,13 @@
 """Estimates the most memory that a small message can take once it is decoded, as a multiple of its encoded size.
 
 The decoder does not measure what it allocates for a small message, so the estimate is an upper bound that is derived
-from the message's class. The bound can be high: an empty message in a list takes two bytes on the wire, but kilobytes
+from the classes in use. The bound can be high: an empty message in a list takes two bytes on the wire, but kilobytes
 in memory if its class has many fields.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.meter import UNIT_BYTES
 
@@ -39,20 +39,6 @@ def blocks_of(fields: list[Field]) -> int:
 def note_class(fields: list[Field]) -> None:
     """Note that a class with these fields is in use."""
     widest.expansion = max(widest.expansion, _of_rows(fields))
-
-
-def expansion_of(root: Any) -> int:
-    """Return the most by which a message of a class may have expanded. Classes that were never used hold nothing."""
-    expansion, pending, seen = USUAL, [root], set()
-    while pending:
-        cls = pending.pop()
-        fields = getattr(cls, "__dict__", {}).get("_orbit_net_fields")
-        if fields is None or cls in seen:
-            continue
-        seen.add(cls)
-        expansion = max(expansion, _of_rows(fields))
-        pending += [field.kind.cls for field in fields if field.kind.type == "message"]
-    return expansion
 
 
 def _of_rows(fields: list[Field]) -> int:

@@ -1,4 +1,4 @@
-"""The memory account of one call with large requests, through which the call waits for the budget."""
+"""The memory account of one call with large or measured requests, through which the call waits for the budget."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ class Claim(Supervisor):
     """The account of one call. Most calls never need one. ``has_room`` and ``note`` are the methods of the budget.
 
     Attributes:
-        decoded: The estimated memory of the last large message that the handler has received.
+        decoded: The estimated memory of the last large or measured message that the handler has received.
+        encoded: The size of that message on the wire, uncompressed.
+        surplus: The bytes by which a measurement of that message exceeded ``decoded``.
         working: The memory of the message that is being decompressed or decoded.
         promised: The flow-control credit that was granted for the whole of the message that is arriving.
         wanted: The size of the message that waits.
@@ -36,6 +38,8 @@ class Claim(Supervisor):
     def __init__(self, stream: CallStream, has_room: Callable[[Claim, int], bool], note: Callable[[int], None]) -> None:
         self.stream = stream
         self.decoded = 0
+        self.encoded = 0
+        self.surplus = 0
         self.working = 0
         self.promised = 0
         self.wanted = 0
@@ -65,9 +69,11 @@ class Claim(Supervisor):
         self.working = size
         self._note(grown)
 
-    def hand_over(self, message: object, size: int) -> None:
-        """Note that the handler has got ``message``, which takes about ``size`` bytes."""
-        self.decoded = size
+    def hand_over(self, message: object, encoded: int, decoded: int, measured: int = 0) -> None:
+        """Note that the handler has got ``message``, which takes about ``decoded`` bytes."""
+        self.encoded = encoded
+        self.decoded = decoded
+        self.surplus = max(0, measured - decoded)
         self.working = 0
         try:
             self._message = ref(message)
@@ -76,7 +82,7 @@ class Claim(Supervisor):
 
     @property
     def is_message_held(self) -> bool:
-        """Whether the handler still has its last large message. If that cannot be seen, it does until it receives."""
+        """Whether the handler still has that message. If that cannot be seen, it does until it receives."""
         if self._message is not None:
             return self._message() is not None
         return not (self.is_reading or is_receiving(self.stream))

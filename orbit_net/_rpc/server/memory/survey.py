@@ -4,11 +4,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from orbit_net._rpc.codec.generators.expansion import expansion_of
-from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.transport.stream import Stream
 
 if TYPE_CHECKING:
@@ -19,10 +16,8 @@ if TYPE_CHECKING:
 
 _MESSAGE_OVERHEAD: Final = 48
 """Bytes of the object that holds a buffered message. Tiny messages take ten times their flow-control credit."""
-_CALL_OVERHEAD: Final = 16_384
-"""Bytes of an open call's task and objects. Only the worst case has them, since no waiting would free any."""
-_WORST_LARGE: Final = 4
-"""The most by which an estimate is too low: one character beyond U+FFFF makes a string take four bytes for each."""
+CALL_OVERHEAD: Final = 16_384
+"""Bytes of an open call's task and objects. They count only in danger, since no waiting would free any."""
 
 
 class OpenCall(Protocol):
@@ -30,25 +25,26 @@ class OpenCall(Protocol):
 
     cancelled: bool
     message_size: int
-    _request_type: Any
 
 
 class Holding(NamedTuple):
-    """The bytes that one call holds: an estimate, and the ``worst`` case."""
+    """The estimated bytes of one call. See :class:`Survey`, whose ``used`` is the sum of ``total``."""
 
     stream: CallStream
     buffered: int
     decoded: int
     total: int
-    worst: int
+    held: int
+    dropped: int
 
 
 class Survey:
     """The memory of the calls that have not been cancelled, at one moment. A cancelled one is about to free its own.
 
     Attributes:
-        used: The estimated total.
-        worst: The total in the worst case.
+        used: The estimated total that counts against the budget.
+        held: The total that counts in danger. It adds the calls themselves, and the surplus of measured messages.
+        dropped: The memory of the calls' last messages that handlers no longer reference.
         decoded: The part of ``used`` that handlers hold, which no progress of other messages frees.
         guests: The part of ``used`` that comes from the reserve.
         by_connection: ``used`` for each connection.
@@ -56,9 +52,9 @@ class Survey:
 
     def __init__(self, calls: Mapping[CallStream, OpenCall], claims: Mapping[CallStream, Claim]) -> None:
         self.holdings: dict[CallStream, Holding] = {}
-        self._expansion_of = cache(expansion_of)
         self.used = 0
-        self.worst = 0
+        self.held = 0
+        self.dropped = 0
         self.decoded = 0
         self.guests = 0
         self.by_connection: Counter[object] = Counter()
@@ -70,33 +66,37 @@ class Survey:
         buffered = total = stream._buffered + len(stream.inbox) * _MESSAGE_OVERHEAD
         if claim is not None:
             total += claim.working
-        if claim is None or call.message_size <= SMALL:
-            decoded = call.message_size  # its decoder has counted nothing
-            worst = total + decoded * self._expansion_of(call._request_type)
+        decoded = dropped = surplus = 0
+        if claim is None or claim.encoded != call.message_size:
+            decoded = call.message_size  # a small message that was not measured
+        elif claim.is_message_held:
+            decoded = claim.decoded
+            surplus = claim.surplus
         else:
-            decoded = claim.decoded if claim.is_message_held else 0
-            # The handler may have kept a part of it.
-            worst = total + max(claim.decoded, call.message_size * _WORST_LARGE)
+            dropped = claim.decoded + claim.surplus
         total += decoded
-        worst += _CALL_OVERHEAD
-        self.holdings[stream] = Holding(stream, buffered, decoded, total, worst)
+        held = total + surplus + CALL_OVERHEAD
+        self.holdings[stream] = Holding(stream, buffered, decoded, total, held, dropped)
         self.used += total
-        self.worst += worst
+        self.held += held
+        self.dropped += dropped
         self.decoded += decoded
         self.by_connection[connection_of(stream)] += total
         if claim is not None and claim.is_guest:
             self.guests += total if claim.admitted_at is None else max(total, claim.wanted)
 
-    def largest_first(self) -> list[Holding]:
-        """Return the calls of the connection that may hold most, then those of the next; within one, the largest."""
-        worst: Counter[object] = Counter()
+    def largest_first(self, kept_share: float) -> list[tuple[CallStream, int]]:
+        """Return the calls of the connection that holds most, then those of the next; within one, the largest first.
+
+        Each comes with the bytes that its end would free, if its handler has ``kept_share`` of a dropped message.
+        """
+        calls = []
+        connections: Counter[object] = Counter()
         for stream, holding in self.holdings.items():
-            worst[connection_of(stream)] += holding.worst
-
-        def size(holding: Holding) -> tuple[int, int]:
-            return worst[connection_of(holding.stream)], holding.worst
-
-        return sorted(self.holdings.values(), key=size, reverse=True)
+            size = holding.held + int(holding.dropped * kept_share)
+            calls.append((stream, size))
+            connections[connection_of(stream)] += size
+        return sorted(calls, key=lambda call: (connections[connection_of(call[0])], call[1]), reverse=True)
 
 
 def connection_of(stream: CallStream) -> object:

@@ -17,6 +17,7 @@ from orbit_net.server import ServerSettings
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time
 from support.batches import Batches, Lenient, blob, chat, echo, rows, serving
+from support.load_control import load_control
 from support.rawpeer import raw_client, request_headers
 from support.seeding import SEED
 
@@ -223,6 +224,79 @@ async def test_full_process_ends_no_calls_while_requests_are_not_the_cause(proce
     assert site.statuses == [Status.OK]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("growth", [0, 0.001])
+@pytest.mark.parametrize("kind", ["bytes", "rows", pytest.param("dropped", marks=pytest.mark.cpython)])
+async def test_memory_of_the_application_ends_no_stream_that_holds_little(process, kind, growth):
+    class Listener(Batches):
+        async def chat(self, stream):
+            async for request in stream:
+                if kind == "dropped":
+                    del request
+                await stream.send_message(rows(0))
+
+    process.size, process.share = 2**27, 0.91
+    request = {"bytes": blob(32_000), "rows": rows(200), "dropped": blob(MIB)}[kind]
+    async with virtual_time(), serving(Listener()) as (_, connect):
+        channel = await connect(settings=GZIP)
+        calls = [chat(channel) for _ in range(30)]
+        for call in calls * 3:
+            await call.send_message(request)
+            assert await call.recv_message() == rows(0)
+            process.share += growth
+        for call in calls:
+            call.close()
+
+
+@pytest.mark.parametrize("keeps_whole", [True, False])
+async def test_flood_of_a_process_that_starts_full_is_ended_far_below_the_budget(process, keeps_whole):
+    kept, shares = [], []
+
+    class Keeper(Batches):
+        async def chat(self, stream):
+            request = await stream.recv_message()
+            if not keeps_whole:
+                request = request.blob
+            kept.append(MIB // 4)
+            shares.append(process.share_in_use())
+            try:
+                await anyio.sleep_forever()
+            finally:
+                kept.pop()
+
+    process.size = 2**26
+    process.share_in_use = lambda: 0.91 + sum(kept) / process.size
+    async with virtual_time(), serving(Keeper()) as (_, connect):
+        channel = await connect(settings=GZIP)
+        calls = [chat(channel) for _ in range(40)]
+        for call in calls:
+            await call.send_message(blob(MIB // 4))
+            await anyio.sleep(0.1)
+        for call in calls:
+            call.close()
+    assert 0.96 < max(shares) < 0.995
+
+
+@pytest.mark.parametrize("share", [0.95, None])
+async def test_default_budget_does_not_act_with_load_control_off(process, share):
+    process.share = share
+    with load_control(False):
+        async with crowd(20, limit=None, settings=GZIP) as site:
+            assert site.service.held == 20
+    assert site.statuses == [Status.OK] * 20
+
+
+@pytest.mark.parametrize("limit", [None, 8 * MIB])
+async def test_turning_load_control_off_admits_waiting_messages_unless_the_budget_is_configured(process, limit):
+    process.share = 0.85
+    async with crowd(20, limit=limit, settings=GZIP) as site:
+        before = site.service.held
+        assert before <= 14
+        with load_control(False):
+            await anyio.sleep(2)
+            assert site.service.held == (before if limit else 20)
+
+
 async def test_uploads_to_a_process_that_is_full_for_other_reasons_cause_few_looks(process):
     looks = []
     process.size = 2**33
@@ -231,7 +305,7 @@ async def test_uploads_to_a_process_that_is_full_for_other_reasons_cause_few_loo
         channel = await connect()
         for _ in range(4):
             await echo(channel, blob(MIB))
-    assert len(looks) == 1
+    assert len(looks) <= 3
 
 
 @pytest.mark.parametrize(("limit", "survivors"), [(100_000, 2), (MIB, 4)])

@@ -48,6 +48,33 @@ def test_container_of_cgroup_version_1_sees_its_limit_at_the_root(tmp_path):
     assert (process.size, process.share_in_use()) == (200 * MIB, 0.25)
 
 
+def test_version_1_reports_the_limit_of_a_hidden_parent_and_kernel_caches_are_not_in_use(tmp_path):
+    files = {
+        "proc/self/cgroup": "4:memory:/ecs/task/app\n",
+        "sys/fs/cgroup/memory/memory.limit_in_bytes": 2**63 - 4096,
+        "sys/fs/cgroup/memory/memory.usage_in_bytes": 190 * MIB,
+        "sys/fs/cgroup/memory/memory.kmem.usage_in_bytes": 90 * MIB,
+        "sys/fs/cgroup/memory/memory.stat": f"hierarchical_memory_limit {200 * MIB}\n",
+    }
+    process = process_with(tmp_path, files)
+    assert (process.size, process.share_in_use()) == (200 * MIB, 0.5)
+
+
+@pytest.mark.parametrize(("free_in_pod", "share"), [(80, 0.25), (25, 0.75)])
+def test_fewest_free_bytes_decide_and_neither_reclaimable_slab_nor_a_soft_limit_counts(tmp_path, free_in_pod, share):
+    files = {
+        "proc/self/cgroup": "0::/pod/app\n",
+        "sys/fs/cgroup/pod/app/memory.max": 100 * MIB,
+        "sys/fs/cgroup/pod/app/memory.high": 10 * MIB,
+        "sys/fs/cgroup/pod/app/memory.current": 95 * MIB,
+        "sys/fs/cgroup/pod/app/memory.stat": f"slab_reclaimable {70 * MIB}\nslab_unreclaimable {MIB}\n",
+        "sys/fs/cgroup/pod/memory.max": 900 * MIB,
+        "sys/fs/cgroup/pod/memory.current": (900 - free_in_pod) * MIB,
+        "sys/fs/cgroup/pod/memory.stat": "",
+    }
+    assert process_with(tmp_path, files).share_in_use() == share
+
+
 @pytest.mark.posix("sysconf")
 def test_without_a_cgroup_limit_the_ram_counts(tmp_path):
     files = {"proc/self/cgroup": "4:memory:/\n", "sys/fs/cgroup/memory/memory.limit_in_bytes": 2**63 - 4096}

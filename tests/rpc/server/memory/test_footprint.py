@@ -1,0 +1,44 @@
+"""The estimate of a decoded message's memory."""
+
+import pytest
+
+from orbit_net._rpc.server.memory.footprint import footprint
+from support.batches import blob, messages, rows
+
+SHAPES = {
+    "bytes": lambda: blob(32_000),
+    "rows": lambda: rows(1_000),
+    "empty rows": lambda: b"\x0a\x00" * 1_000,
+    "numbers": lambda: messages().Batch(numbers=list(range(5_000))),
+    "map": lambda: messages().Batch(labels={str(number): "tea" for number in range(1_000)}),
+    "wide string": lambda: messages().Batch(labels={"": "a" * 30_000 + "\U0001f600"}),
+}
+
+
+@pytest.mark.cpython
+@pytest.mark.parametrize("shape", SHAPES)
+def test_estimate_is_near_what_the_decoder_allocates(shape):
+    tracemalloc = pytest.importorskip("tracemalloc")
+    data = bytes(SHAPES[shape]())
+    messages().Batch.FromString(data)  # compiles the decoder
+    tracemalloc.start()
+    try:
+        message = messages().Batch.FromString(data)
+        allocated, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert allocated / 2 < footprint(message) < allocated * 2
+
+
+def test_rows_of_google_protobuf_count_far_more_than_its_strings():
+    struct = pytest.importorskip("google.protobuf.struct_pb2")
+    text = struct.Struct(fields={"text": struct.Value(string_value="a" * 20_000)})
+    table = struct.ListValue(values=[struct.Value()] * 10_000)
+    assert 20_000 < footprint(text) < 21_000
+    assert footprint(table) > 10 * table.ByteSize()
+
+
+def test_visit_of_a_cycle_ends():
+    cycle = []
+    cycle += [cycle, cycle]
+    assert footprint(cycle) > 0
