@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._rpc.client.retry.attempt_timeout import DEADLINE_MESSAGE
-from orbit_net._rpc.codec.codec import run_deserializer, run_serializer
+from orbit_net._rpc.codec.codec import deserializer_steps, run_deserializer, run_serializer
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.client import RawMetadata, RawPath, detached
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
     from grpclib.const import Cardinality
 
+    from orbit_net._rpc.codec.steps import Steps
     from orbit_net.client import Channel, ClientStream
     from orbit_net.grpcio._types import CallCredentials
     from orbit_net.grpcio._typing import DeserializingFunction, SerializingFunction
@@ -122,8 +123,23 @@ class Method:
         except Exception as error:  # from application code
             if is_from_signal_handler(error):
                 raise
-            _log.exception("failed to deserialize a response of %s", self._path)
+            self._log_invalid_response(error)
             return None
+
+    def _deserialize_steps(self, data: bytes) -> Steps:
+        """Like :meth:`_deserialize`, in steps."""
+        if self._response_deserializer is None:
+            return data
+        try:
+            return (yield from deserializer_steps(self._response_deserializer, data))
+        except Exception as error:  # from application code
+            if is_from_signal_handler(error):
+                raise
+            self._log_invalid_response(error)
+            return None
+
+    def _log_invalid_response(self, error: Exception) -> None:
+        _log.error("failed to deserialize a response of %s", self._path, exc_info=error)
 
 
 class Exchange:

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
+import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._rpc.codec.codec import run_deserializer, run_serializer
+from orbit_net._rpc.codec.codec import deserializer_steps, run_deserializer, run_serializer
+from orbit_net._rpc.codec.generators.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.reading.reading import Reading
 from orbit_net.grpcio._common import decode, to_native
@@ -89,12 +91,16 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
     _serializer: Callable[[Any], bytes] | None = None
     _reading: Reading | None = None
     """A large request whose deserialization has started. A cancelled read leaves it for the next."""
+    _deserialized: anyio.Event | None = None
+    """Present while a task deserializes that request. Other readers wait for it."""
 
     def __init__(self, call: ServerStream[Any, Any]) -> None:
         self._call = call
 
     async def read(self) -> Any:
         """Return the next request, or ``EOF`` after the last and once the call is cancelled."""
+        while self._deserialized is not None:
+            await self._deserialized.wait()
         if self._aborted:
             raise AbortError("the call was aborted")
         if self._reading is not None:
@@ -111,14 +117,22 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
         if self._deserializer is None:
             return data
         if len(data) <= SMALL:
-            return run_serializer(self._deserializer, data)
-        self._reading = Reading(data, partial(run_deserializer, self._deserializer), self._call._sender())
+            request = run_serializer(self._deserializer, data)
+            memory = self._call._context.memory
+            if len(data) * widest.expansion > memory.notable:
+                memory.note_small(self._call._stream, request, len(data))
+            return request
+        steps = partial(deserializer_steps, self._deserializer)
+        self._reading = Reading(data, partial(run_deserializer, self._deserializer), self._call._sender(), steps=steps)
         return await self._finish_reading(self._reading)
 
     async def _finish_reading(self, reading: Reading) -> Any:
+        deserialized = self._deserialized = anyio.Event()
         try:
             return await self._call._finish_reading(reading)
         finally:
+            self._deserialized = None
+            deserialized.set()
             if reading.has_ended:
                 self._reading = None
 
