@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import importlib
+import socket
 
+import grpclib.server
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from grpclib.const import Status
 from grpclib.reflection.service import ServerReflection
 
 from orbit_net.client import Channel
+from orbit_net.grpclib.reflection import service as adapter
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server
 
@@ -64,3 +67,16 @@ async def test_reflection_lists_betterproto_services_without_descriptors(relay):
     reflection = Reflection([Relay()])
     assert "relay.v1.Relay" in reflection.names
     assert reflection.index.defining("relay.v1.Relay") is None
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_reflection_of_the_adapter_works_on_grpclibs_own_server(plugin, anyio_backend):
+    messages = importlib.import_module("grpclib.reflection.v1.reflection_pb2")
+    services = importlib.import_module("grpclib.reflection.v1.reflection_grpc")
+    listener = socket.create_server(("127.0.0.1", 0))
+    async with grpclib.server.Server(adapter.ServerReflection.extend([_relay(plugin)])) as server:
+        await server.start(sock=listener)
+        async with Channel(f"127.0.0.1:{listener.getsockname()[1]}") as channel:
+            request = messages.ServerReflectionRequest(list_services="")
+            [response] = await services.ServerReflectionStub(channel).ServerReflectionInfo([request])
+    assert "relay.v1.Relay" in [service.name for service in response.list_services_response.service]

@@ -34,6 +34,9 @@ def with_small_requests(mapping: dict[str, Handler]) -> dict[str, Handler]:
 
 def _limited(handler: Handler) -> Handler:
     async def handle(call: ServerStream[Any, Any]) -> None:
+        if not hasattr(call, "limit_messages"):  # the service runs on grpclib's own server
+            await handler.func(call)
+            return
         call.limit_messages(_MAX_REQUEST)
         # These calls skip the pacer. A prober has one at a time, and does not wait here either.
         if call._stream.connection.open_streams > _FEW_CALLS and (queue := current_fair_queue()).is_full(SETUP):  # noqa: SLF001
