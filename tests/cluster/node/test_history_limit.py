@@ -2,10 +2,15 @@
 
 import gc
 import sys
+import tracemalloc
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean
 
 import pytest
 
+from orbit_net import _cluster
 from orbit_net._cluster.keyspace import server
 from orbit_net._cluster.keyspace.server import Retention
 from orbit_net.actors import Actor
@@ -17,6 +22,9 @@ HISTORY = 60
 """Revisions. Each call writes three: the actor's owner, its record, and the release."""
 CALLS = 100
 """Per measurement, so that each follows several compactions."""
+CYCLE = HISTORY // 3
+"""Calls that span a compaction and a snapshot. Memory rises and falls with those, so the mean counts."""
+CLUSTER_LAYER = str(Path(_cluster.__file__).parent)
 
 
 @dataclass
@@ -30,6 +38,26 @@ class Visitor(Actor[Count]):
         self.deactivate()
 
 
+@asynccontextmanager
+async def traced():
+    gc.freeze()  # so that each collection skips the objects of earlier tests
+    tracemalloc.start()
+    try:
+        yield
+    finally:
+        tracemalloc.stop()
+        gc.unfreeze()
+
+
+def blocks_in_use():
+    """Count the cluster layer's blocks alone: an event loop keeps thousands for cancelled timers, for a while."""
+    clear_caches = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache
+    clear_caches()  # the interpreter keeps up to 4,096 attribute names
+    gc.collect()
+    files = tracemalloc.take_snapshot().statistics("filename")
+    return sum(file.count for file in files if file.traceback[0].filename.startswith(CLUSTER_LAYER))
+
+
 async def blocks_gained(folder, monkeypatch, history):
     """Return the memory blocks that the second half of a run has added."""
     monkeypatch.setattr(server, "Retention", lambda raft, keys, _, size: Retention(raft, keys, history, size))
@@ -38,14 +66,16 @@ async def blocks_gained(folder, monkeypatch, history):
         environment={}, node=node, directory={"kind": "raft"}, raft={"snapshot_threshold": HISTORY}
     )
     blocks = []
-    async with OrbitNode(config) as node:
+    async with OrbitNode(config) as node, traced():
         node.register(Visitor)
         await node.wait_ready()
         for _ in range(2):
+            samples = []
             for number in range(CALLS):
                 await node.actors.actor(Visitor, number % 5).visit()
-            gc.collect()
-            blocks.append(sys.getallocatedblocks())
+                if number in range(CALLS - CYCLE, CALLS, 3):
+                    samples.append(blocks_in_use())
+            blocks.append(fmean(samples))
     return blocks[1] - blocks[0]
 
 
