@@ -205,6 +205,7 @@ class _Exchange(Exchange):
 
     def stop(self) -> None:
         self.on_loop(self.release)
+        self.thread.threads.prepare_for_fork()
 
     def on_loop(self, function: Callable[[], object]) -> None:
         with suppress(ConfigurationError):  # the program is exiting, or this is a forked process

@@ -98,6 +98,7 @@ class Channel(BlockingResource[AsyncChannel]):
         """Start connecting now instead of on the first call. Does not wait."""
         thread, channel = self.at_home()
         thread.call_soon(channel.connect)
+        thread.threads.prepare_for_fork()
 
     def wait_for_state_change(self, last: Connectivity, timeout: Timeout = None) -> Connectivity:
         """Wait until the connectivity state differs from ``last``, and return it; ``last`` on timeout."""

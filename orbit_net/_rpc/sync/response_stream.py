@@ -116,3 +116,4 @@ class ResponseStream(CallInfo, Generic[Reply]):
 def _close(thread: LoopThread, call: AsyncStream[Any, Any]) -> None:
     with suppress(ConfigurationError):  # the program is exiting, or this is a forked process
         thread.call_soon(call.close)
+        thread.threads.prepare_for_fork()
