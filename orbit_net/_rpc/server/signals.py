@@ -82,7 +82,10 @@ async def stop_on_signals(
     with SignalWatch(signals, skip_duplicates=True) as watch:
         await watch.wait()
         async with TaskOwner("stop_on_signals") as tasks:
-            tasks.start_soon(_close_on_signal, server, watch)
+            if hasattr(server, "close"):  # programs also pass objects of their own that can only drain
+                tasks.start_soon(_close_on_signal, server, watch)
+            else:
+                tasks.start_soon(_ignore_signals, watch)
             await server.drain(seconds)
     watch.expect_exit()
 
@@ -129,6 +132,11 @@ async def _close_on_signal(server: StoppableServer, watch: SignalWatch) -> None:
     _log.info("received %s: stopping immediately", number.name)
     watch.leave()
     server.close()
+
+
+async def _ignore_signals(watch: SignalWatch) -> None:
+    while True:
+        await watch.wait()  # a signal that nothing receives would count as a blocked loop
 
 
 def _warn_of_survivors(number: signal.Signals, tasks: list[anyio.TaskInfo], threads: list[threading.Thread]) -> None:
