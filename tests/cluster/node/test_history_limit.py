@@ -40,13 +40,11 @@ class Visitor(Actor[Count]):
 
 @asynccontextmanager
 async def traced():
-    gc.freeze()  # so that each collection skips the objects of earlier tests
     tracemalloc.start()
     try:
         yield
     finally:
         tracemalloc.stop()
-        gc.unfreeze()
 
 
 def blocks_in_use():
