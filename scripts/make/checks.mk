@@ -67,7 +67,7 @@ portable: .tools/wheels/ready ## run the README's commands without root, IPv6, /
 
 slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the slow tier, without interop and stress tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=slow --list-quick=.venv-full/quick-cases \
-		--ignore=tests/interop -m 'not stress' $(call pick,--one-loop='$(LONGEST)')
+		--ignore=tests/interop -m 'not stress' --durations=40 $(call pick,--one-loop='$(LONGEST)')
 	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
 	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
 		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
