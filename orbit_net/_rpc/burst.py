@@ -19,6 +19,8 @@ MAX_SHARE: Final = 0.25
 """The most seconds that queued work gets in one pass. A pause of the whole process must not be followed by a stall."""
 _SHARE_OF_LOOP: Final = 2
 """Seconds that queued work earns for each second that other tasks have run. It then takes 1.5 times as long."""
+ROUND_GROWTH: Final = 2
+"""Tasks that a queue wakes for each that its last round started. Costs are unknown, and doubling soon fills a share."""
 
 
 def share_beside(others: float) -> float:

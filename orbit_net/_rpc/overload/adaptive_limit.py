@@ -54,8 +54,6 @@ second, with a timeout of 1 s::
     t = 1.9    Four calls have timed out. When the fourth started, 100 calls were running. When the calls that
                took half as long started, about 50 were running. So the first limit is about 50.
     later      The limit moves between about 20 and 65. Half of the calls are rejected, and the rest are in time.
-
-``docs/internals/overload.md`` has the reason for each number.
 """
 
 from __future__ import annotations
@@ -66,10 +64,11 @@ from typing import Final
 from orbit_net._rpc.overload.limits import MIN_RUNNING, MISSES, Outcome, RunningLimit
 
 _PATIENCE: Final = 1.0
+"""Seconds after which a call without a deadline counts as late. Otherwise such calls would never start a limit."""
 _PATIENCE_FACTOR: Final = 3
-"""A call without a deadline counts as late after ``_PATIENCE`` seconds plus this multiple of the baseline."""
+"""The multiple of the baseline that is added to that, for a method that is slow even without a queue."""
 _SLOW: Final = 0.5
-"""The share of the time between the baseline and the timeout from which a call is slow."""
+"""The share of the time between the baseline and the timeout from which a call is slow, but still in time."""
 _GROWTH: Final = 1.5
 """The growth of concurrency that suggests a queue. A queue doubles it between slow and late; steady load does not."""
 _JUMP: Final = 2

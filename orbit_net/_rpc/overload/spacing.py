@@ -19,12 +19,14 @@ The idea
 When a call starts, it reserves (*books*) time on the event loop: the average time that the method's recent calls have
 spent computing after an await. The method's bookings line up one after another, as in a calendar. The next call of the
 method waits while the calendar is full for more than 30 ms ahead. The calls thus start at intervals, and so they also
-resume at intervals.
+resume at intervals. If the application makes every pass long, 30 ms per pass would be too little. The calendar then
+holds the usual share of queued work (:func:`~orbit_net._rpc.burst.share_beside`).
 
 An example
 ----------
 
-The 100 calls of ``render`` arrive together, and earlier calls have shown that each computes for 20 ms::
+The 100 calls of ``render`` arrive together, and earlier calls have shown that each computes for 20 ms. Apart from the
+probes of :mod:`.batching`, they start as follows::
 
     t = 0       Two calls start, and book the loop until 0.04.
     t = 0.01    The third starts, and so does another every 20 ms.
@@ -38,7 +40,7 @@ Spacing is the only rule of overload control under which a call waits although t
 one that predicts a call's cost from earlier calls.
 
 If the prediction is right, the wait costs little: the call would have waited for the other calls' computation anyway.
-If the prediction is wrong, five safeguards limit the harm:
+If the prediction is wrong, six safeguards limit the harm:
 
 - Only calls of the same method wait, and spacing rejects none of them.
 - The predicted cost covers only a call's first stretch of computation after an await. Suppose that a method computes
@@ -47,6 +49,7 @@ If the prediction is wrong, five safeguards limit the harm:
 - The prediction ignores the single most expensive recent call, so one unusually slow call does not make the others
   wait.
 - A call that returns without computing frees the time that it has booked, and lowers the predicted cost.
+- Calls that share their work, as in a group commit, start together. :mod:`.batching` detects them.
 - Spacing stops if the started calls do not compute after all, for example because their backend has hung. All waiting
   calls then start, after at most 0.25 s.
 
@@ -61,14 +64,16 @@ from collections import deque
 from math import inf
 from typing import Final
 
+from orbit_net._rpc.overload.batching import Backlog, Batching, Group
+
 _AHEAD: Final = 0.03
 """Seconds of computation that may be booked, and so about the length of a pass. Less would leave the loop idle."""
 _LONGEST_AWAIT: Final = 0.25
 """Seconds for which calls are spaced although none has resumed: the most that they wait on an idle loop in a row."""
 _EXTENSION: Final = 2
 """Seconds for which spacing goes on for each second that its calls compute. A loop that is mostly idle needs none."""
-_SAMPLES: Final = 8
-"""The calls from which the cost is taken. A method that has stopped computing is forgotten after so many."""
+_SAMPLES: Final = 32
+"""The calls from which the cost is taken. With fewer, a chance run of cache hits would release a whole backlog."""
 _MAX_DRIFT: Final = 0.5
 """The share of real time by which the loop's clock may differ and count as running. A frozen one differs by all."""
 
@@ -78,11 +83,14 @@ class Spacing:
 
     Attributes:
         cost: The seconds that a call books: the mean of the recent ones, without the longest.
+        batching: The calls that start together in spite of the bookings.
     """
 
     def __init__(self, now: float, real_now: float) -> None:
         self.cost = 0.0
+        self.batching = Batching()
         self._samples: deque[float] = deque(maxlen=_SAMPLES)
+        self._ahead = _AHEAD
         self._booked_until = -inf
         self._give_up_at = now
         """The time from which all calls may start, unless more have computed by then."""
@@ -90,23 +98,37 @@ class Spacing:
 
     @property
     def is_needed(self) -> bool:
-        """Whether any recent call has computed."""
-        return any(self._samples)
+        """Whether any recent call has computed, or may have had its work done by another."""
+        return any(self._samples) or self.batching.is_needed
 
     @property
     def opens_at(self) -> float:
         """The time from which the next call may start."""
-        return min(self._booked_until - _AHEAD, self._give_up_at)
+        if self.batching.is_filling:
+            return -inf
+        return min(self._booked_until - self._ahead, self._give_up_at)
 
     def room(self, now: float) -> float:
         """Return how many calls may start now, which may be infinitely many."""
         if now < self.opens_at:
             return 0
-        free = now + _AHEAD - max(self._booked_until, now)
+        free = now + self._ahead - max(self._booked_until, now)
         has_given_up = self._booked_until > now >= self._give_up_at
         if has_given_up or not self.cost:
             return inf
-        return 1 + max(0.0, free) // self.cost
+        return max(1 + max(0.0, free) // self.cost, self.batching.room)
+
+    def set_share(self, seconds: float) -> None:
+        """Let calls book the ``seconds`` per pass that they have earned beside a busy application."""
+        self._ahead = max(_AHEAD, seconds)
+
+    def note_backlog(self, now: float, calls: int, time_left: float) -> None:
+        """Probe, if that is due. So many ``calls`` wait, and the last has ``time_left`` seconds to its deadline."""
+        if not self.cost:
+            return
+        mean = sum(self._samples) / len(self._samples)  # with the longest, or a probe would risk more than it may
+        spaced = 1 + int(self._ahead / mean)
+        self.batching.probe(now, Backlog(calls, mean, spaced, time_left))
 
     def book(self, now: float, real_now: float) -> float:
         """Book the time of a starting call, and return its seconds. ``real_now`` is the time of the stopwatch."""
@@ -115,15 +137,20 @@ class Spacing:
         if self._booked_until <= now:
             self._booked_until = now
             self._give_up_at = now + _LONGEST_AWAIT
-        self._booked_until += self.cost
-        return self.cost
+        seconds = min(self.cost, self.batching.cost)
+        self._booked_until += seconds
+        return seconds
 
-    def settle(self, now: float, booked: float, computed: float | None) -> None:
+    def settle(self, now: float, booked: float, computed: float | None, group: Group | None = None) -> None:
         """Record the seconds that a call has first ``computed`` after an await, and return the rest of its booking.
 
-        They are 0 if it has returned without computing, and None if it was cut short.
+        They are 0 if it has returned without computing, and None if it was cut short. ``group`` is the one it joined.
         """
         self._booked_until -= max(0.0, booked - (computed or 0.0))
+        self.batching.settle(now, group, computed)
+        if computed and group is not None and group.is_probe:
+            # A call that started now could add its work to the rest of the probe, which would then seem to share none.
+            self._booked_until = max(self._booked_until, now + group.pending * booked)
         if computed is None:
             return
         self._give_up_at = min(max(self._give_up_at, now) + _EXTENSION * computed, now + _LONGEST_AWAIT)

@@ -44,7 +44,7 @@ time for queued work:
 - Of that time, two thirds go to the oldest work. In the remaining third, connections take turns.
 
 Work that gets two thirds of the time takes 1.5 times as long. The two shares multiply, so queued work takes at most
-about 2.25 times as long as without this queue. ``docs/internals/overload.md`` has the reason for each number.
+about 2.25 times as long as without this queue.
 """
 
 from __future__ import annotations
@@ -53,10 +53,10 @@ from dataclasses import dataclass
 from enum import IntEnum
 from itertools import chain, zip_longest
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._base.lru import BoundedDict
-from orbit_net._rpc.burst import BUDGET, MAX_SHARE, share_beside
+from orbit_net._rpc.burst import BUDGET, MAX_SHARE, ROUND_GROWTH, share_beside
 from orbit_net._rpc.overload.limits import Kind, Outcome, WaitLimit, has_timed_out
 from orbit_net._rpc.overload.spacing import Spacing
 
@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._base.aio.backend import Wakeup
+    from orbit_net._rpc.overload.batching import Group
 
 MAX_KINDS: Final = 1_024
 """Entries in a table of limits. Clients choose the timeouts, and so the number of kinds."""
@@ -72,11 +73,9 @@ _PER_PASS: Final = 0.002
 _MAX_DEBT: Final = 0.064
 """Seconds of one long step that have to be earned back. That takes 32 passes, which is enough for a save."""
 _SHARE_OF_OLDEST: Final = 2
-"""Seconds that the oldest work gets for each second in which connections take turns."""
+"""Seconds that the oldest work gets for each second in which connections take turns, so that bursts finish."""
 _PER_WAKEUP: Final = 0.0002
 """Seconds of other tasks for which a round may try one more ticket. A vain try costs a tenth of that."""
-_ROUND_GROWTH: Final = 2
-"""The factor by which a round grows if the last one left allowance unused. Doubling finds the size in a few rounds."""
 
 
 class Lane(IntEnum):
@@ -117,6 +116,13 @@ class Ticket:
     is_small: bool = False
     waited: float = 0.0
     wakeup: Wakeup | None = None
+
+
+class Booking(NamedTuple):
+    """The seconds that a started call has booked, and the calls that have started with it."""
+
+    seconds: float = 0.0
+    group: Group | None = None
 
 
 class _LaneQueue:
@@ -178,6 +184,7 @@ class StartQueue:
         spacings: The bookings of the methods that compute after an await.
         booked: Those of them whose new calls must not start yet.
         allowance: The seconds of queued and starting work that may still run in this pass. The driver subtracts them.
+        untimed: The seconds of the last pass in which no handler ran. The driver sets them.
     """
 
     def __init__(self) -> None:
@@ -185,8 +192,10 @@ class StartQueue:
         self.spacings: BoundedDict[str, Spacing] = BoundedDict(MAX_KINDS)
         self.booked: set[str] = set()
         self.allowance = BUDGET
+        self.untimed = 0.0
         self._granted = BUDGET
         self._lanes = [_LaneQueue() for _ in Lane]
+        self._by_method: dict[str, dict[Ticket, None]] = {}
         self._limits: BoundedDict[Kind, WaitLimit] = BoundedDict(MAX_KINDS)
         self._round = 0
         self._round_at = 0.0
@@ -210,6 +219,8 @@ class StartQueue:
         """Queue work. It leaves by :meth:`start` or :meth:`drop`."""
         self.waiting[ticket] = None
         self._lanes[ticket.lane].add(ticket)
+        method, _ = ticket.kind
+        self._by_method.setdefault(method, {})[ticket] = None
 
     def is_overdue(self, ticket: Ticket, now: float) -> bool:
         """Return whether the work has expired, or has waited so long that it is shed."""
@@ -242,25 +253,31 @@ class StartQueue:
         ticket.waited = now - ticket.arrived
         del self.waiting[ticket]
         self._lanes[ticket.lane].remove(ticket, has_run=has_run)
+        method, _ = ticket.kind
+        del self._by_method[method][ticket]
+        if not self._by_method[method]:
+            del self._by_method[method]
         if not self.waiting:
             self._limits.clear()
 
     # --- bookings ---
 
-    def book(self, method: str, now: float, real_now: float) -> float:
-        """Book the time that a starting call of a method in ``spacings`` will compute for. Return its seconds."""
+    def book(self, method: str, now: float, real_now: float, first_step: float) -> Booking:
+        """Book the time that a starting call of a method in ``spacings`` will compute for after its ``first_step``."""
         spacing = self.spacings[method]
         seconds = spacing.book(now, real_now)
+        # A call that has done its work before the await would seem to have had it done by another.
+        group = spacing.batching.join() if first_step < BUDGET else None
         if seconds and spacing.opens_at > now:
             self.booked.add(method)
         if self.waiting:
             self._lanes[self._lane].charge(min(seconds, MAX_SHARE))
-        return seconds
+        return Booking(seconds, group)
 
-    def settle(self, method: str, now: float, real_now: float, booked: float, computed: float | None) -> None:
+    def settle(self, method: str, now: float, real_now: float, booking: Booking, computed: float | None) -> None:
         """Settle the booking of a call, as in :meth:`Spacing.settle`. That creates or removes its method's spacing."""
         spacing = self.spacings.get(method) or Spacing(now, real_now)
-        spacing.settle(now, booked, computed)
+        spacing.settle(now, booking.seconds, computed, booking.group)
         if spacing.is_needed:
             self.spacings[method] = spacing
         else:
@@ -292,11 +309,20 @@ class StartQueue:
         self._plan_tries()
         self._round_at = now
         self._round = (self._round + 1) % len(_ROUNDS)
+        self._report_backlogs(now)
         for lane in dict.fromkeys((_ROUNDS[self._round], *Lane)):
             if self._lanes[lane].tickets and (chosen := self._choose(lane, now)):
                 self._lane = lane
                 return chosen
         return []
+
+    def _report_backlogs(self, now: float) -> None:
+        """Report to each spaced method how many of its calls wait, so that it can try starting them together."""
+        for method, tickets in self._by_method.items():
+            if (spacing := self.spacings.get(method)) is not None:
+                spacing.set_share(share_beside(self.untimed))
+                newest = next(reversed(tickets))
+                spacing.note_backlog(now, len(tickets), newest.arrived + newest.timeout - now)
 
     def _choose(self, lane: Lane, now: float) -> list[Ticket]:
         chosen = []
@@ -312,6 +338,8 @@ class StartQueue:
             if method not in room:
                 spacing = self.spacings.get(method)
                 room[method] = inf if spacing is None or lane is Lane.STARTED else spacing.room(now)
+                if spacing is not None:
+                    tries = max(tries, spacing.batching.room)  # a batch may collect the calls of one pass only
             if room[method]:
                 room[method] -= 1
                 chosen.append(ticket)
@@ -328,7 +356,7 @@ class StartQueue:
         tries = self._started
         if not (self._is_spent and self._started):
             # Doubling alone would take many passes, which matters if they are long.
-            tries = max(_ROUND_GROWTH * self._started, int(self._others / _PER_WAKEUP))
+            tries = max(ROUND_GROWTH * self._started, int(self._others / _PER_WAKEUP))
         self._tries[self._lane] = max(1, tries)
         self._started = 0
         self._is_spent = False

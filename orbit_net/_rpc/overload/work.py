@@ -52,6 +52,7 @@ from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.switches import is_load_control_on
 from orbit_net._rpc.overload.limits import QUEUED, Outcome, RunningLimit, kind_of
 from orbit_net._rpc.overload.pacer import BUSY
+from orbit_net._rpc.overload.start_queue import Booking
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -104,7 +105,7 @@ class Work(Steps):
         self._ended = 0.0  # the end of the last step
         self._is_paced = True  # the next step has passed the pacer
         self._has_computed = False  # after an await
-        self._booked: float | None = None
+        self._booked: Booking | None = None
         self.limit: RunningLimit | None = None
 
     @property
@@ -171,7 +172,7 @@ class Work(Steps):
             if self._booked is not None:  # the step was held back after an await
                 self._note_step(seconds)
             elif not has_ended and self._name in pacer.spacings and is_load_control_on():
-                self._booked = pacer.book(self._name, pacer.backend.clock(), now)
+                self._booked = pacer.book(self._name, pacer.backend.clock(), now, seconds)
         elif seconds > _COMPUTING:
             # The loop does not say when a task became ready, so take the earliest time at which it can have.
             self.lag += max(0.0, began - max(self._ended, pacer.ready_since))
@@ -187,12 +188,12 @@ class Work(Steps):
         if seconds > _COMPUTING and not self._has_computed:
             self._has_computed = True
             self._settle(seconds)
-            if self._booked:
+            if self._booked is not None and self._booked.seconds:
                 self._pacer.begin_round_early()
 
     def _settle(self, computed: float | None) -> None:
         pacer = self._pacer
-        pacer.settle(self._name, pacer.backend.clock(), stopwatch.now(), self._booked or 0.0, computed)
+        pacer.settle(self._name, pacer.backend.clock(), stopwatch.now(), self._booked or Booking(), computed)
 
     def return_booking(self) -> None:
         """Undo the booking of a call that has to pass the pacer again, so that it does not wait for itself."""
