@@ -33,6 +33,8 @@ anyio.run(main)
     [("upb", "auto", 1, 1), ("python", "always", 30, 10_000), ("python", "off", 2, 10_000)],
 )
 def test_parser_in_python_yields_and_that_in_c_does_not(monkeypatch, implementation, mode, fewest, most):
+    if implementation == "upb":
+        pytest.importorskip("google._upb._message", reason="not applicable: protobuf has no compiled parser")
     monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", implementation)
     monkeypatch.setenv("ORBIT_NET_PB2_CODEC", mode)
     is_equal, polls = output_of(PROGRAM)

@@ -19,7 +19,7 @@ from support.readings import finish_counting_passes, reading_of, reading_of_step
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("unpaced")]
 
 CALLS = """
-import gc, sys, threading
+import gc, logging, sys, threading
 import anyio
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.codec import JsonCodec
@@ -28,6 +28,7 @@ from support.batches import Batches, blob, echo, rows
 
 sent = [rows(1), rows(2_000), rows(12_000), blob(3_000_000)]
 seen = []
+logging.disable(logging.WARNING)  # on a busy machine, the server reports slow steps
 
 
 async def main():
