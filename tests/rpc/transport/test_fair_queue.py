@@ -234,6 +234,16 @@ async def test_rounds_grow_beside_a_host_with_long_passes(work):
     assert work.longest < 300
 
 
+async def test_one_long_pass_gives_a_crowd_no_long_round(work):
+    async with watched(work) as tasks:
+        for number in range(200):
+            tasks.start_soon(run_piece, work, number, LARGE)
+        await work.reach(20)
+        work.seconds += 0.2
+        await work.reach(200)
+    assert work.longest <= FEW
+
+
 @pytest.mark.slow
 async def test_rounds_and_the_allowance_of_the_pacer_do_not_make_each_other_grow(work):
     async def start_call(pacer):
