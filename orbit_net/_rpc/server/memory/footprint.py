@@ -1,6 +1,9 @@
 """Estimates the memory of a decoded message by visiting its objects.
 
 Its encoded size says little: 32 kB take 32 kB as one ``bytes`` field, and megabytes as empty rows.
+
+An estimate that is too high ends healthy calls. So it covers only what the message alone keeps alive: a custom codec's
+result may refer to a table of the application, or to one buffer from each of its rows.
 """
 
 from __future__ import annotations
@@ -33,20 +36,38 @@ def footprint(message: object) -> int:
     family = type(message).__mro__[-2:][0]  # the base class of its library's messages
     total = visited = 0
     level = [message]
-    # The objects of one depth and type are handled together, which keeps the visit cheaper than the decoding.
     for _ in range(_MAX_DEPTH):
         if not level:
             break
-        by_type = defaultdict(list)
-        for value in level:
-            by_type[type(value)].append(value)
-        level = []
-        for kind, values in by_type.items():
-            size, parts = _open(kind, values, family)
-            total += size
-            level.extend(islice(parts, _MAX_REFERENCES - visited - len(level)))
+        size, level = _open_level(level, family, _MAX_REFERENCES - visited)
+        total += size
         visited += len(level)
+        level = _unshared(level)
     return total + visited * _POINTER
+
+
+def _open_level(level: list[object], family: type, most: int) -> tuple[int, list[object]]:
+    """Return the bytes of the objects at one depth, and at ``most`` so many of those that they refer to."""
+    # Objects of one type are handled together, which keeps the visit cheaper than the decoding.
+    by_type = defaultdict(list)
+    for value in level:
+        by_type[type(value)].append(value)
+    total = 0
+    below: list[object] = []
+    for kind, values in by_type.items():
+        size, parts = _open(kind, values, family)
+        total += size
+        below.extend(islice(parts, most - len(below)))
+    return total, below
+
+
+def _unshared(values: list[object]) -> list[object]:
+    """Return the values that have one reference besides this list. On PyPy, which counts none, return all."""
+    if not hasattr(sys, "getrefcount"):
+        return values
+    [unowned] = map(sys.getrefcount, [object()])
+    counts = list(map(sys.getrefcount, values))
+    return [value for value, count in zip(values, counts, strict=True) if count <= unowned + 1]
 
 
 def _open(kind: type, values: list[Any], family: type) -> tuple[int, Iterable[object]]:
@@ -79,6 +100,9 @@ def _of_pb2(value: Any, samples: int) -> int:
     if hasattr(value, "values"):
         chosen = list(islice(value.values(), samples))
     else:
-        chosen = value[:: max(1, len(value) // samples)]
+        step = max(1, len(value) // samples)
+        chosen = value[step // 2 :: step]  # the first element is often special
     samples_each = max(1, samples // len(chosen))
-    return sum(_of_pb2(part, samples_each) for part in chosen) * len(value) // len(chosen)
+    sizes = sorted(_of_pb2(part, samples_each) for part in chosen)
+    median = sizes[(len(sizes) - 1) // 2]  # with the mean, one large element would stand for many
+    return sum(sizes) + median * (len(value) - len(sizes))

@@ -38,6 +38,26 @@ def test_rows_of_google_protobuf_count_far_more_than_its_strings():
     assert footprint(table) > 10 * table.ByteSize()
 
 
+@pytest.mark.parametrize("position", [0, 50, 799])
+def test_one_large_element_of_google_protobuf_does_not_stand_for_the_others(position):
+    struct = pytest.importorskip("google.protobuf.struct_pb2")
+    table = struct.ListValue(values=[struct.Value(number_value=1)] * 800)
+    table.values[position].string_value = "a" * 200_000
+    assert footprint(table) < 2 * table.ByteSize()
+
+
+@pytest.mark.cpython
+def test_data_of_the_application_does_not_count():
+    vocabulary = {number: str(number) * 300 for number in range(1_000)}
+    assert 20_000 < footprint({"text": bytes(20_000), "vocabulary": vocabulary}) < 21_000
+
+
+@pytest.mark.cpython
+def test_buffer_does_not_count_for_each_row_that_refers_to_it():
+    buffer = bytes(200_000)
+    assert footprint([(buffer, offset) for offset in range(100)]) < 2 * len(buffer)
+
+
 def test_visit_of_a_cycle_ends():
     cycle = []
     cycle += [cycle, cycle]
