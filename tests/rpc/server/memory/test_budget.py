@@ -1,6 +1,8 @@
 """The budget of memory for requests, on virtual time."""
 
 import random
+import weakref
+from array import array
 from contextlib import asynccontextmanager
 from dataclasses import make_dataclass
 from types import SimpleNamespace
@@ -188,6 +190,7 @@ async def test_one_survey_ends_calls_in_batches_while_the_danger_lasts(process, 
 
 
 async def test_small_requests_that_expand_are_ended_in_danger(process):
+    process.size = 8 * MIB  # on PyPy, the rows measure only half as much
     process.share = 0.95
     async with crowd(40, limit=None, request=rows(1_400), settings=GZIP) as site:
         assert site.statuses.count(Status.RESOURCE_EXHAUSTED) >= 30
@@ -246,6 +249,18 @@ async def test_memory_of_the_application_ends_no_stream_that_holds_little(proces
             process.share += growth
         for call in calls:
             call.close()
+
+
+@pytest.mark.cpython
+async def test_small_opaque_request_gets_no_weak_reference(process):
+    process.share = 0.6
+    async with crowd(6, limit=None, settings=GZIP) as site:
+        memory = site.server._context.memory
+        stream = next(iter(memory.calls))
+        samples = array("b", bytes(32_000))
+        memory.note_small(stream, samples, len(samples))
+        assert memory.claims[stream].encoded == len(samples)
+        assert weakref.getweakrefcount(samples) == 0
 
 
 @pytest.mark.parametrize("keeps_whole", [True, False])
