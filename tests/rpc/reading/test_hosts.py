@@ -1,13 +1,14 @@
 """Decoding starts no thread, runs the program's code once, and keeps up with a slow loop."""
 
 import gzip
+from contextvars import ContextVar
 from importlib.util import find_spec
 
 import anyio
 import anyio.lowlevel
 import pytest
 
-from orbit_net._rpc.codec.meter import report
+from orbit_net._rpc.codec.meter import current_meter, report
 from orbit_net._rpc.http2.compression import ENCODINGS, Inflater
 from orbit_net._rpc.reading.pace import SLICE_SECONDS, Pace, SliceTotals
 from orbit_net.codec import MessageCodec
@@ -99,6 +100,45 @@ async def test_wrapper_of_a_codec_or_parser_runs_once(wrapped):
     message = await reading_of(bytes(rows(8_000)), codec, Batch).finish()
     assert len(message.rows) == 8_000
     assert events == ["called", "returned"]
+
+
+class Proxy:
+    """Passes for the method that it wraps, as wrapt's wrappers do. Returns the result in a list."""
+
+    def __init__(self, wrapped):
+        self._wrapped = wrapped
+
+    @property
+    def __class__(self):
+        return type(self._wrapped)
+
+    def __getattr__(self, name):
+        return getattr(self._wrapped, name)
+
+    def __call__(self, *arguments, **options):
+        return [self._wrapped(*arguments, **options)]
+
+
+@pytest.mark.parametrize("wrapped", ["decode", "FromString", "parse"])
+async def test_proxy_of_a_codec_or_parser_is_not_bypassed(wrapped, monkeypatch):
+    codec = MessageCodec()
+    owner = codec if wrapped == "decode" else messages().Batch
+    monkeypatch.setattr(owner, wrapped, Proxy(getattr(owner, wrapped)))
+    sent = messages().Batch(rows=rows(2_000).rows, blob=bytes(2**19))
+    assert await reading_of(bytes(sent), codec).finish() == [sent]
+
+
+async def test_context_variable_that_a_late_hook_sets_reaches_the_receiver():
+    tenant = ContextVar("tenant")
+
+    def with_hook(_):
+        report(1_000_000)
+        yield
+        tenant.set("acme")
+
+    await reading_of_steps(with_hook).finish()
+    assert tenant.get() == "acme"
+    assert current_meter.get() is None
 
 
 @pytest.mark.parametrize("is_compressed", [False, True])
