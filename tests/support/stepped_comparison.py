@@ -125,6 +125,34 @@ def json_inputs(rng, count):
             yield damaged(data, rng, b'{}[],:"\\ 0-ex\xff')
 
 
+def old_json(rng, depth):
+    """Return the JSON of an ``Old``. It may have unknown keys, and two members of the oneof."""
+    value = {
+        "text": "x" * 20,
+        "numbers": ["-7", 0] * 5,
+        "wide": None,
+        "labels": dict.fromkeys("abcd", ""),
+        "new": NESTED,
+    }
+    if depth:
+        value["rows"] = [{}, old_json(rng, depth - 1), {"text": "y"}]
+        value["children"] = {"a": {}, rng.choice(["", "b"]): old_json(rng, depth - 1)}
+        value |= {"child": old_json(rng, depth - 1), "other": old_json(rng, 0), "chosen": "ONE"}
+    return dict(rng.sample(list(value.items()), rng.randrange(len(value) + 1)))
+
+
+def old_json_inputs(rng, count):
+    for key in ("text", "numbers", "labels", "child", "rows", "children"):
+        for wrong in (["x" * 20], {"a": "x" * 20}, [["x" * 20]], {"a": ["x" * 20]}, [{"a": "x" * 20}]):
+            yield json.dumps({key: wrong}).encode()
+    for depth in (99, 100):
+        yield b'{"child":' * depth + b'{"numbers":[1,2,3,4,5,6,7,8,9]}' + b"}" * depth
+    for _ in range(count):
+        data = json.dumps(old_json(rng, 2)).encode()
+        yield data
+        yield damaged(data, rng, b"0x")
+
+
 def outcome(function, *arguments):
     try:
         message = function(*arguments)
@@ -171,4 +199,8 @@ def main(kind, seed, count):
         compare([Codec(), MessageCodec()], theirs, old)
         compare([Codec(), MessageCodec()], google.Everything, binary_inputs(google.Everything, rng, count // 4))
     else:
-        compare([MessageCodec()], buf_class(theirs) if kind == "protobuf" else betterproto_class(kind), old)
+        cls = buf_class(theirs) if kind == "protobuf" else betterproto_class(kind)
+        compare([MessageCodec()], cls, old)
+        compare([WebJsonCodec(100_000)], cls, old_json_inputs(rng, count))
+    if kind == "protobuf":
+        compare([JsonCodec()], import_module("protobuf.wkt").Struct, [json.dumps(NESTED).encode()])

@@ -70,6 +70,11 @@ def own_from_dict(cls: Any, value: Any, *, ignore_unknown: bool) -> Any:
     return cls.FromString(message.SerializeToString())
 
 
+def own_field_name(cls: Any, key: str) -> str:
+    """Return the attribute that the class's own ``from_dict`` sets for a JSON key."""
+    return str(_library(cls).safe_snake_case(key))
+
+
 def _library(cls: Any) -> Any:
     """Return the module of the base class ``Message``, or None for another kind of class."""
     for base in reversed(getattr(cls, "__mro__", ())):

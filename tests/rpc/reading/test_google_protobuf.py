@@ -40,3 +40,22 @@ def test_parser_in_python_yields_and_that_in_c_does_not(monkeypatch, implementat
     is_equal, polls = output_of(PROGRAM)
     assert is_equal == "True"
     assert fewest <= int(polls) <= most
+
+
+WITH_NAN = """
+import math, struct
+
+from orbit_net._rpc.codec.merging.cutting import framed
+from orbit_net._rpc.codec.pb2.functions import parse_steps
+from orbit_net._rpc.codec.steps import drain
+from support.everything_google import google
+
+[field] = (one for one in google.Lists.DESCRIPTOR.fields if one.type == one.TYPE_DOUBLE)
+data = framed(field.number << 3 | 2, struct.pack("<2d", 1, math.nan) * 3_000)
+print(drain(parse_steps(google.Lists, data)).SerializeToString() == data)
+"""
+
+
+def test_long_array_with_nan_does_not_take_the_message_from_the_compiled_decoder(monkeypatch):
+    monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
+    assert output_of(WITH_NAN) == ["True"]

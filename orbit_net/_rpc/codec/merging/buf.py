@@ -48,7 +48,7 @@ class BufMerging(Merging):
                 return (yield from self._merge_entry(message, described, field))
             case _:
                 return None
-        return (yield from self._fill(inner, field.start, field.end, field.depth + 1))
+        return (yield from self.fill(inner, field.start, field.end, field.depth + 1))
 
     def _merge_packed(self, message: Any, field: LongField, scalar: str) -> Steps:
         if scalar in FIXED:
@@ -77,4 +77,4 @@ class BufMerging(Merging):
             return None
         [(key, value)] = entries.items()
         message[described][key] = value
-        return (yield from self._fill(value, start, end, field.depth + 1))
+        return (yield from self.fill(value, start, end, field.depth + 1))

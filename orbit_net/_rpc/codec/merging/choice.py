@@ -70,8 +70,25 @@ def _sample_classes(library: str) -> tuple[Any, Any]:
         return descriptors.FileDescriptorProto, import_module("google.protobuf.struct_pb2").Struct
     if library == "betterproto2":
         return _betterproto2_classes()
-    known = import_module("protobuf.wkt" if library == "protobuf" else "betterproto.lib.google.protobuf")
+    if library == "betterproto":
+        return _betterproto_classes(import_module(library))
+    known = import_module("protobuf.wkt")
     return known.FileDescriptorProto, known.Struct
+
+
+def _betterproto_classes(library: Any) -> tuple[Any, Any]:
+    """Declare the fields that the samples use: betterproto 1 comes without these classes."""
+    list_of: Any = list
+    dict_of: Any = dict
+
+    def holding(hint: Any, field: Any) -> Any:
+        return make_dataclass("Sample", [("content", hint, field)], bases=(library.Message,))
+
+    location = holding(list[int], library.int32_field(1))
+    locations = holding(list_of[location], library.message_field(1))
+    file = holding(locations, library.message_field(9))
+    value = holding(str, library.string_field(3))
+    return file, holding(dict_of[str, value], library.map_field(1, "string", "message"))
 
 
 def _betterproto2_classes() -> tuple[Any, Any]:

@@ -84,7 +84,7 @@ class Merging(ABC):
     def steps(self, cls: Any) -> Steps:
         """Return the message of the class ``cls``."""
         message = cls()
-        yield from self._fill(message, 0, len(self._data), 0)
+        yield from self.fill(message, 0, len(self._data), 0)
         return message
 
     @abstractmethod
@@ -98,7 +98,7 @@ class Merging(ABC):
     def _reject_group(self, message: Any, open_tags: list[int], fault: int, end: int) -> None:  # noqa: B027
         """Raise the parser's error for a damaged group, if that is possible without parsing all of the group."""
 
-    def _fill(self, message: Any, start: int, end: int, depth: int) -> Steps:
+    def fill(self, message: Any, start: int, end: int, depth: int) -> Steps:
         """Like :meth:`_merge`, in steps."""
         data = self._data
         position = start

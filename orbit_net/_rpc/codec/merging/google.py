@@ -67,11 +67,11 @@ class GoogleMerging(Merging):
         inner = message._fields[described]
         if not hasattr(inner, "DESCRIPTOR"):
             inner = inner[-1]
-        return (yield from self._fill(inner, field.start, field.end, field.depth + 1))
+        return (yield from self.fill(inner, field.start, field.end, field.depth + 1))
 
     def _merge_entry(self, entries: Any, field: LongField) -> Steps:
         entry = entries.GetEntryClass()()
-        yield from self._fill(entry, field.start, field.end, field.depth + 1)
+        yield from self.fill(entry, field.start, field.end, field.depth + 1)
         if hasattr(entry.value, "DESCRIPTOR"):
             # The parser would copy the value, in one step.
             entry.value._SetListener(entries._message_listener)

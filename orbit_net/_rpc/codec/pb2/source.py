@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.source import Source
 
 _FLOATS: Final = ("float", "double")
-_DELEGATE: Final = "delegate(message, data, start, position, depth)"
 _BLOCK: Final = 16
 """The number of fields that the encoder of a wide message skips with one test."""
 
@@ -103,9 +102,15 @@ def _check_methods(source: Source, methods: dict[str, Any]) -> None:
         source.line(f"if Message.{name} is not {source.constant(f'METHOD_{name}', method)}: raise Broken")
 
 
+def _delegation(source: Source) -> str:
+    """Return the statement that has protobuf read the current field."""
+    call = "delegate(message, data, start, position, depth)"
+    return f"yield from {call}" if source.stepped else call
+
+
 def _read_unknown(source: Source, cls: Any) -> None:
     """Keep an unknown field, unless it is a group or may be an extension."""
-    source.line(f"if {cls.DESCRIPTOR.is_extendable} or tag & 7 == 3: {_DELEGATE}")
+    source.line(f"if {cls.DESCRIPTOR.is_extendable} or tag & 7 == 3: {_delegation(source)}")
     with source.block("else:"):
         source.lines(
             "if not message._unknown_fields: message._unknown_fields = []",
@@ -161,7 +166,7 @@ def _store_if(source: Source, field: Field, conditions: list[str], store: list[s
     with source.block(f"if {' and '.join(conditions) or True}:"):
         source.lines(*store)
     if conditions:
-        source.line(f"else: {'raise Broken' if field.group else _DELEGATE}")
+        source.line(f"else: {'raise Broken' if field.group else _delegation(source)}")
 
 
 def write_encoder(source: Source, fields: list[Field], cls: Any, methods: dict[str, Any], *, nested: bool) -> None:
