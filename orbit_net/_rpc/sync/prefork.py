@@ -15,6 +15,10 @@ from typing import Final
 
 _QUIET: Final = 0.02
 """Seconds without activity after which no acknowledgement or trailer of a nearby peer is expected any more."""
+_QUIET_BUDGET: Final = 0.3
+"""Seconds in total for such quiet periods. They delay the calls that are open, which may have deadlines."""
+_POLL: Final = 0.000_1
+"""Seconds between checks after that, when a caller waits only while the loop has work. A short pass takes as long."""
 _BUDGET: Final = 3.0
 """Seconds that callers wait in total, so that a site with many calls or a busy loop still starts promptly."""
 
@@ -31,7 +35,7 @@ class IdleSelector(selectors.DefaultSelector):
     def __init__(self) -> None:
         super().__init__()
         self._current_wait: object | None = None
-        self._budget = _BUDGET
+        self._waited = 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         """Wait for events, without the GIL."""
@@ -45,10 +49,22 @@ class IdleSelector(selectors.DefaultSelector):
         """In the master's main thread, which is the one that forks, wait until the loop has been idle for a moment."""
         if not is_uwsgi_master() or threading.get_ident() != threading.main_thread().ident:
             return
-        while self._budget > 0:
+        while self._waited < _BUDGET:
             wait = self._current_wait
-            began = monotonic()
-            sleep(_QUIET)
-            self._budget -= monotonic() - began
-            if wait is not None and wait is self._current_wait:
+            if self._waited < _QUIET_BUDGET:
+                self._sleep(_QUIET)
+            if wait is not None and not self._has_events() and wait is self._current_wait:
                 return
+            self._sleep(_POLL)
+
+    def _has_events(self) -> bool:
+        """Return whether the loop is about to wake. Events are level-triggered, so this takes none from it."""
+        try:
+            return bool(super().select(0))
+        except (ValueError, RuntimeError):  # the loop has closed, or its selector allows only one caller
+            return False
+
+    def _sleep(self, seconds: float) -> None:
+        began = monotonic()
+        sleep(seconds)
+        self._waited += monotonic() - began

@@ -15,8 +15,9 @@ from orbit_net.proto.grpc.health.v1.services_sync import HealthStub
 from orbit_net.testing import VirtualClock
 
 
+@pytest.mark.posix("uWSGI")
 @pytest.mark.parametrize(
-    ("worker", "is_idle", "seconds"), [(None, False, 0), (1, False, 0), (0, True, 0.2), (0, False, 3)]
+    ("worker", "is_idle", "seconds"), [(None, False, 0), (1, False, 0), (0, True, 0.3), (0, False, 3)]
 )
 def test_only_the_master_waits_and_within_a_budget(monkeypatch, worker, is_idle, seconds):
     clock = VirtualClock()
@@ -26,7 +27,7 @@ def test_only_the_master_waits_and_within_a_budget(monkeypatch, worker, is_idle,
         monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(worker_id=lambda: worker))
     with prefork.IdleSelector() as selector:
         selector._current_wait = object() if is_idle else None
-        for _ in range(10):
+        for _ in range(100):
             selector.wait_until_idle()
     assert clock() == pytest.approx(seconds, abs=0.03)
 
