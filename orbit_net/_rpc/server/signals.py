@@ -8,7 +8,7 @@ import socket
 import threading
 from collections import deque
 from contextlib import closing, suppress
-from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine
+from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine, iscoroutinefunction
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
@@ -82,7 +82,8 @@ async def stop_on_signals(
     with SignalWatch(signals, skip_duplicates=True) as watch:
         await watch.wait()
         async with TaskOwner("stop_on_signals") as tasks:
-            if hasattr(server, "close"):  # programs also pass objects of their own that can only drain
+            # Programs also pass objects of their own, of which only drain() fits the protocol.
+            if hasattr(server, "close") and not iscoroutinefunction(server.close):
                 tasks.start_soon(_close_on_signal, server, watch)
             else:
                 tasks.start_soon(_ignore_signals, watch)
