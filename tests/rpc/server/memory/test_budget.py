@@ -4,6 +4,7 @@ import random
 import weakref
 from array import array
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import make_dataclass
 from types import SimpleNamespace
 
@@ -247,6 +248,20 @@ async def test_memory_of_the_application_ends_no_stream_that_holds_little(proces
             await call.send_message(request)
             assert await call.recv_message() == rows(0)
             process.share += growth
+        for call in calls:
+            call.close()
+
+
+@pytest.mark.slow
+async def test_one_busy_worker_may_use_all_the_free_memory(process, monkeypatch):
+    monkeypatch.setattr("orbit_net._rpc.server.memory.budget.worker_count", ContextVar("workers", default=16))
+    process.size, process.share = 2**31, 0.99
+    async with virtual_time(), serving(Batches()) as (_, connect):
+        channel = await connect(settings=GZIP)
+        calls = [chat(channel) for _ in range(12)]
+        for call in calls * 2:
+            await call.send_message(blob(MIB))
+            assert await call.recv_message() is not None
         for call in calls:
             call.close()
 
