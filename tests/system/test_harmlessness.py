@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 from orbit_net.status import Status
-from support.embedded import HOSTS, PROGRAMS, run_embedded
+from support.embedded import HOSTS, PROGRAMS, Uploads, run_embedded
 from support.load_control import load_control
 from support.seeding import SEED
 from support.workloads import REFUSED, SECONDS, THREADS, Script, Stream, draw, serving
@@ -22,6 +22,8 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.usefixtures("repe
 WORKLOADS = int(os.environ.get("TEST_ORBIT_NET_WORKLOADS", "12"))
 SLACK = 2.5
 MAX_SLOWDOWN = 1.5
+MAX_INTERRUPTED_SLOWDOWN = 1.7
+"""On trio a host may poll in the middle of a round of input, which then counts that time as its own."""
 seeds = pytest.mark.parametrize("number", range(WORKLOADS))
 
 
@@ -62,14 +64,15 @@ def flood(stream, load):
 
 @pytest.mark.parametrize("host", HOSTS)
 @pytest.mark.parametrize("program", PROGRAMS)
-async def test_embedded_program_gives_the_same_results_in_about_the_same_time(program, host):
+async def test_embedded_program_gives_the_same_results_in_about_the_same_time(anyio_backend_name, program, host):
     with load_control(False):
         expected, plain_seconds = await run_embedded(program, HOSTS[host])
     assert not any(isinstance(result, Status) for result in expected.values())
     with load_control(True):
         results, seconds = await run_embedded(program, HOSTS[host])
     assert results == expected
-    assert seconds <= MAX_SLOWDOWN * plain_seconds
+    is_round_interrupted = (anyio_backend_name, program, host) == ("trio", Uploads, "polls")
+    assert seconds <= (MAX_INTERRUPTED_SLOWDOWN if is_round_interrupted else MAX_SLOWDOWN) * plain_seconds
 
 
 @seeds
