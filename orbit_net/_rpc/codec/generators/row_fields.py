@@ -210,7 +210,7 @@ class FieldWriter:
             errors = "" if kind.verify_utf8 else "'utf-8', 'surrogateescape'"
             return f"row[at:(at := at + length)].decode({errors})"
         if is_element:
-            source.line("if not length: raise Broken")  # the general decoder charges an empty row
+            source.line("if not length: raise Broken")  # the general decoder reads an empty row
         name = place.name
         source.lines(f"{name}_end = at + length", "tag = row[at]")
         self._message(kind.cls, place, f"{name}_end")

@@ -104,7 +104,7 @@ def _copy_row(source: Source, tag: int) -> None:
         # A varint has 7 bits per byte. Subtracting 1 from the second byte cancels the first one's continuation bit.
         # A length of three bytes also comes out as too large.
         source.lines("size += (data[start] - 1) * 128", "start += 1", f"if size >= {SLICED}: break")
-    # The general decoder charges an empty row.
+    # The general decoder reads an empty row.
     source.lines("if not size: break", "stop = start + size")
     with source.block(f"if stop < end and data[stop] == {tag}:"):
         source.line("row = data[start:stop + 1]")

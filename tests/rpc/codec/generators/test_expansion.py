@@ -55,15 +55,17 @@ def test_ordinary_data_is_accepted_beyond_the_default_element_limit(codec, name)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("codec", ["binary"], indirect=True)
-@pytest.mark.parametrize("nulls", [25, 35])
-def test_table_with_null_cells_is_accepted_at_any_size(codec, nulls, tmp_path):
+@pytest.mark.parametrize(("nulls", "value"), [(25, {"number": 5}), (40, {"text": "Lisbon"})])
+def test_table_with_null_cells_is_accepted_up_to_the_size_limit(nulls, value, tmp_path):
     (tmp_path / "sheet.proto").write_text("""syntax = "proto3"; package sheet;
         message Cell { oneof kind { int64 number = 1; string text = 2; } }
         message Row { repeated Cell cells = 1; }
         message Table { repeated Row rows = 1; }""")
     sheet = load_protos(tmp_path).sheet
-    table = sheet.Table([sheet.Row([sheet.Cell()] * nulls + [sheet.Cell(text="Lisbon")] * (50 - nulls))] * 200)
+    table = sheet.Table([sheet.Row([sheet.Cell()] * nulls + [sheet.Cell(**value)] * (50 - nulls))] * 200)
+    codec = Codec()
+    # The thresholds follow the size limit, so scale them down to a limit that this table just fits.
+    codec.max_elements = codec._usual_elements = codec.max_elements * len(bytes(table)) // 2**22
     assert copied(codec, table) == table
 
 
