@@ -21,6 +21,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
+import anyio.lowlevel
 
 from orbit_net._rpc.transport.sockets.address import ExplicitIpv6, TcpAddress, parse_address
 
@@ -71,6 +72,11 @@ class BindOptions:
 
 async def bind(address: TcpAddress, options: BindOptions) -> list[socket.socket]:
     """Return the listening sockets of ``address``, IPv4 first. Raises :class:`OSError`."""
+    if address.literal and "%" not in address.host:
+        # asyncio would resolve even this in its default executor, which starts a thread and may be full.
+        await anyio.lowlevel.checkpoint()
+        family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+        return bind_endpoints([Endpoint(family, address.host)], address.port, options)
     # Prefer the families that the machine's network has. That filter ignores loopback, so it may leave nothing to bind.
     try:
         return bind_endpoints(await _resolve(address.host, socket.AI_ADDRCONFIG), address.port, options)

@@ -163,3 +163,9 @@ async def test_server_listens_while_a_mock_wraps_the_socket_class():
     async with Server([]) as server:
         with mock.patch("socket.socket", wraps=socket.socket):
             assert port_of(await server.listen("127.0.0.1:0")) > 0
+
+
+async def test_listening_on_an_ip_address_needs_no_resolver(monkeypatch):
+    monkeypatch.delattr(anyio, "getaddrinfo")
+    async with Server([]) as server:
+        assert port_of(await server.listen("127.0.0.1:0"))
