@@ -204,3 +204,9 @@ def main(kind, seed, count):
         compare([WebJsonCodec(100_000)], cls, old_json_inputs(rng, count))
     if kind == "protobuf":
         compare([JsonCodec()], import_module("protobuf.wkt").Struct, [json.dumps(NESTED).encode()])
+
+        class WithDefault(cls):
+            def __init__(self):
+                super().__init__(numbers=[7])
+
+        compare([JsonCodec()], WithDefault, [json.dumps({"numbers": [1] * 3_000}).encode()])

@@ -28,7 +28,15 @@ from orbit_net._rpc.codec.steps import PIECE, Steps
 Convert = Callable[[Any], Any]
 """Returns what a JSON value becomes at one path of the message. Raises :class:`Invalid`."""
 
-_JSON_HOOKS: Final = ("from_dict", "_from_dict_init", "SerializeToString", "__bytes__", "dump", "FromString")
+_JSON_HOOKS: Final = (
+    "__init__",
+    "from_dict",
+    "_from_dict_init",
+    "SerializeToString",
+    "__bytes__",
+    "dump",
+    "FromString",
+)
 """The methods of a betterproto class that converting calls, besides those of parsing."""
 _DEEPEST: Final = 16
 """The levels of arrays and objects that are cut. Each repeats its path, so the cost grows with their square."""
@@ -52,7 +60,7 @@ def _supports(cls: Any) -> bool:
     """Return whether the library's own Python code does all the work."""
     if is_betterproto(cls):
         return library_of(cls.parse) == "betterproto" and has_no_hooks(cls, _JSON_HOOKS)
-    return library_of(cls.from_json) == "protobuf" and BufMerging.supports(cls)
+    return library_of(cls.from_json) == library_of(cls.__init__) == "protobuf" and BufMerging.supports(cls)
 
 
 def _long_value(convert: Convert, value: Any, long: Collection[int], depth: int) -> Steps:
