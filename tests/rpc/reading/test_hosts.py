@@ -11,7 +11,7 @@ import pytest
 from orbit_net._rpc.codec.meter import current_meter, report
 from orbit_net._rpc.http2.compression import ENCODINGS, Inflater
 from orbit_net._rpc.reading.pace import SLICE_SECONDS, Pace, SliceTotals
-from orbit_net.codec import MessageCodec
+from orbit_net.codec import Codec, MessageCodec
 from orbit_net.errors import DecodeError
 from support.batches import messages, rows
 from support.programs import output_of
@@ -204,3 +204,10 @@ async def test_receive_after_an_interrupt_of_the_decoder_fails_and_the_lane_cont
     with pytest.raises(DecodeError, match="interrupted by KeyboardInterrupt"):
         await reading.finish()
     assert await reading_of(bytes(rows(8_000))).finish() == rows(8_000)
+
+
+async def test_decode_method_of_another_codec_keeps_its_limits():
+    codec = Codec(max_elements=10)
+    codec.decode = Codec().decode
+    message = await reading_of(b"\x0a\x00" * 50_000, codec).finish()
+    assert len(message.rows) == 50_000
