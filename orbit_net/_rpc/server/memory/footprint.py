@@ -13,6 +13,7 @@ import sys
 from collections import defaultdict
 from dataclasses import is_dataclass
 from itertools import chain, islice, repeat
+from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.codec.meter import UNIT_BYTES
@@ -99,9 +100,12 @@ def _of_pb2(value: Any, samples: int) -> int:
         return own + sum(_of_pb2(part, samples) for _, part in value.ListFields())
     if hasattr(value, "values"):
         chosen = list(islice(value.values(), samples))
+    elif len(value) <= samples:
+        chosen = list(value)
     else:
-        step = max(1, len(value) // samples)
-        chosen = value[step // 2 :: step]  # the first element is often special
+        # The first element is often special. So is every n-th, such as a key frame, which even steps could all hit.
+        indexes = Random(len(value)).sample(range(1, len(value)), samples)
+        chosen = [value[index] for index in indexes]
     samples_each = max(1, samples // len(chosen))
     sizes = sorted(_of_pb2(part, samples_each) for part in chosen)
     median = sizes[(len(sizes) - 1) // 2]  # with the mean, one large element would stand for many

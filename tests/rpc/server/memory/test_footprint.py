@@ -46,6 +46,15 @@ def test_one_large_element_of_google_protobuf_does_not_stand_for_the_others(posi
     assert footprint(table) < 2 * table.ByteSize()
 
 
+@pytest.mark.parametrize(("count", "period"), [(160, 10), (480, 30), (800, 50)])
+def test_periodic_large_elements_of_google_protobuf_do_not_stand_for_the_others(count, period):
+    struct = pytest.importorskip("google.protobuf.struct_pb2")
+    table = struct.ListValue(values=[struct.Value(number_value=1)] * count)
+    for value in table.values[::period]:
+        value.string_value = "a" * 20_000
+    assert footprint(table) < 2 * table.ByteSize()
+
+
 @pytest.mark.cpython
 def test_data_of_the_application_does_not_count():
     vocabulary = {number: str(number) * 300 for number in range(1_000)}
