@@ -8,7 +8,7 @@ import socket
 import threading
 from collections import deque
 from contextlib import closing, suppress
-from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine, iscoroutinefunction
+from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine, iscoroutinefunction, signature
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
@@ -82,8 +82,7 @@ async def stop_on_signals(
     with SignalWatch(signals, skip_duplicates=True) as watch:
         await watch.wait()
         async with TaskOwner("stop_on_signals") as tasks:
-            # Programs also pass objects of their own, of which only drain() fits the protocol.
-            if hasattr(server, "close") and not iscoroutinefunction(server.close):
+            if _can_close(server):
                 tasks.start_soon(_close_on_signal, server, watch)
             else:
                 tasks.start_soon(_ignore_signals, watch)
@@ -126,6 +125,15 @@ async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(server.drain, grace)
         await _close_on_signal(server, watch)
+
+
+def _can_close(server: StoppableServer) -> bool:
+    """Return whether ``close()`` fits the protocol. Programs also pass objects of which only ``drain()`` does."""
+    try:
+        signature(server.close).bind()
+    except (AttributeError, TypeError, ValueError):
+        return False
+    return not iscoroutinefunction(server.close)
 
 
 async def _close_on_signal(server: StoppableServer, watch: SignalWatch) -> None:
