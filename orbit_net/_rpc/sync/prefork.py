@@ -24,9 +24,11 @@ _BUDGET: Final = 3.0
 
 
 def is_uwsgi_master() -> bool:
-    """Return whether uWSGI runs this process, and not as a worker."""
-    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
-    return worker_id is not None and worker_id() == 0
+    """Return whether uWSGI runs this process, and not as a worker or a mule."""
+    uwsgi = sys.modules.get("uwsgi")
+    worker_id = getattr(uwsgi, "worker_id", None)
+    mule_id = getattr(uwsgi, "mule_id", lambda: 0)
+    return worker_id is not None and worker_id() == 0 and mule_id() == 0
 
 
 class IdleSelector(selectors.DefaultSelector):
@@ -59,6 +61,8 @@ class IdleSelector(selectors.DefaultSelector):
 
     def _has_events(self) -> bool:
         """Return whether the loop is about to wake. Events are level-triggered, so this takes none from it."""
+        if super().select.__module__ != "selectors":  # gevent's does take them, and belongs to one thread
+            return False
         try:
             return bool(super().select(0))
         except (ValueError, RuntimeError):  # the loop has closed, or its selector allows only one caller

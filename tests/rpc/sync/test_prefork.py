@@ -32,6 +32,23 @@ def test_only_the_master_waits_and_within_a_budget(monkeypatch, worker, is_idle,
     assert clock() == pytest.approx(seconds, abs=0.03)
 
 
+def test_mule_is_not_the_master(monkeypatch):
+    monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 1))
+    assert not prefork.is_uwsgi_master()
+
+
+def test_caller_does_not_poll_the_selector_of_another_library():
+    class Green(prefork.IdleSelector.__base__):
+        def select(self, timeout=None):
+            pytest.fail("polled outside its thread")
+
+    class Patched(prefork.IdleSelector, Green):
+        pass
+
+    with Patched() as selector:
+        assert not selector._has_events()
+
+
 def test_operations_that_only_wake_the_loop_also_prepare_for_the_fork(monkeypatch):
     callers = []
     monkeypatch.setattr(Threads, "prepare_for_fork", lambda _: callers.append(get_ident()))
