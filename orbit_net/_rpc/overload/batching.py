@@ -12,11 +12,12 @@ The idea
 
 Only calls that run together can show that they share work. So when calls are waiting, twice as many as usual start
 together once: a *probe*. If this group costs less per call than expected, the next may be four times as wide, and so
-on. The width stays once groups no longer fill it. The method returns to spacing if a full group is no cheaper, or a
-wider one is dearer.
+on. The width stays once groups no longer fill it. The method returns to spacing if a full group is no cheaper, a wider
+one is dearer, or a narrower one stalls the loop for much longer.
 
 One cheap call is no such evidence, because it may be a cache hit. Hits are as common in a wide group as in a narrow
-one, so they do not lower the cost per call.
+one, so they do not lower the cost per call. A cache that is warming up does lower it. So the width is forgotten
+after four groups in a row that had only hits.
 
 A narrow probe can miss shared work, as when consecutive calls use different shards. So a failed probe is followed by a
 wider one. That happens after a backoff, or immediately if spacing is about to make calls miss their deadlines.
@@ -35,7 +36,8 @@ The cost
 --------
 
 If the calls share nothing, a probe holds the loop while they all compute. A wide one is sized for 0.5 s. It takes
-longer if two calls do, or as a last resort before calls expire (:meth:`Backlog.urgent_width`).
+longer if two calls do, or as a last resort before calls expire (:meth:`Backlog.urgent_width`). Beside a Raft
+member, the other probes are sized to keep its heartbeats in time.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
-from orbit_net._rpc.overload.limits import NEAR_MISS
+from orbit_net._rpc.overload.limits import MISSES, NEAR_MISS
 
 _CHEAPER: Final = 0.8
 """The share of the expected cost per call below which a group has shared work. Timings alone vary by about a tenth."""
@@ -54,6 +56,8 @@ _SECOND_WIDTH: Final = 2 * _WIDENING
 """The calls of a probe after a pair has shown nothing. That is as many as a successful pair would be followed by."""
 _MAX_RISK: Final = 0.5
 """Seconds for which a group may hold the loop if it shares nothing: half of the usual timeout of a health check."""
+_MAX_LAST_RESORT: Final = 2.0
+"""Seconds for which a last resort may hold the loop, however long the timeouts are. Leases must outlast it."""
 _BACKOFF: Final = 30
 """Seconds without a probe for each second that a failed one has computed. Probes then take 3 % of a long overload."""
 
@@ -66,12 +70,14 @@ class Backlog(NamedTuple):
         cost: The seconds that each is expected to compute.
         spaced: How many of them spacing lets start together.
         time_left: The seconds to the deadline of the last.
+        max_probe: The seconds for which the event loop tolerates a probe that is no last resort.
     """
 
     calls: int
     cost: float
     spaced: int
     time_left: float
+    max_probe: float
 
     def urgent_width(self) -> int:
         """Return the width of the probe that their deadlines justify, or 0 if spacing serves them in time."""
@@ -79,11 +85,16 @@ class Backlog(NamedTuple):
         in_time = NEAR_MISS * self.time_left
         if seconds <= in_time:
             return 0
+        widest = _widest(self.cost, self.max_probe)
         if seconds <= self.time_left:
-            return _widest(self.cost)
+            return widest
         # Calls are about to be lost, so even costly ones get more than a pair.
-        last_resort = min(_SECOND_WIDTH, int(in_time / self.cost))
-        return max(_widest(self.cost), last_resort)
+        return max(widest, min(self.last_resort, int(in_time / self.cost)))
+
+    @property
+    def last_resort(self) -> int:
+        """The number of calls that are worth a stall of the event loop, if some would otherwise expire."""
+        return min(_SECOND_WIDTH, int(_MAX_LAST_RESORT / self.cost))
 
 
 @dataclass(slots=True, eq=False)
@@ -93,6 +104,7 @@ class Group:
     Attributes:
         width: In a probe, the number of calls that may start without spacing.
         expected: In a probe, the seconds per call that the group has to undercut.
+        next_width: In a probe for calls that may expire, the least width that follows its success.
         size: The number of calls that have started.
         pending: Those of them that have neither computed nor ended.
         computed: The seconds that the others have computed.
@@ -100,6 +112,7 @@ class Group:
 
     width: int = 0
     expected: float = inf
+    next_width: int = 0
     size: int = 0
     pending: int = 0
     computed: float = 0.0
@@ -128,6 +141,8 @@ class Batching:
         self._probe = Group()
         """The latest probe, unless it has succeeded."""
         self._probe_at = -inf
+        self._hit_groups = 0
+        """The consecutive groups that have ended while no call computed, so that none can have done their work."""
 
     @property
     def is_needed(self) -> bool:
@@ -157,13 +172,15 @@ class Batching:
                 regular = max(regular, _SECOND_WIDTH)
             else:
                 regular = max(regular, _WIDENING * self._probe.size)
-            width = max(width, min(regular, _widest(backlog.cost)))
+            width = max(width, min(regular, _widest(backlog.cost, backlog.max_probe)))
         elif self._probe.pending or min(width, available) < 2 * self._probe.size:
             return  # it would only repeat the last one
         if width <= backlog.spaced:
             return
         group.width = width
         group.expected = backlog.cost
+        if backlog.urgent_width():
+            group.next_width = backlog.last_resort
         self._probe = group
         self._probe_at = now + _BACKOFF * width * backlog.cost
 
@@ -176,6 +193,8 @@ class Batching:
 
     def settle(self, now: float, group: Group | None, computed: float | None) -> None:
         """Record the seconds that a call of ``group`` has computed, or None if it was cut short."""
+        if computed:
+            self._hit_groups = 0
         if computed and self.group.size:
             self.group = Group()
         if group is None:
@@ -188,6 +207,10 @@ class Batching:
         if not group.pending:
             if group is self.group:
                 self.group = Group()
+                if group.size:
+                    self._hit_groups += 1
+                if self._hit_groups >= MISSES:
+                    self._return_to_spacing()
             self._judge(now, group)
 
     def _judge(self, now: float, group: Group) -> None:
@@ -198,7 +221,12 @@ class Batching:
             return
         if group is self._probe:
             self._probe_at = now + _BACKOFF * group.computed
-        elif not self._width or group.size <= self._proven_size:
+        elif not self._width:
+            return
+        elif group.size <= self._proven_size:
+            proven_seconds = self.cost * self._proven_size
+            if group.computed > _WIDENING * proven_seconds + _MAX_RISK:  # a group may span a few batches
+                self._return_to_spacing()
             return
         if not group.computed:  # no cost to compare; a probe is then followed by a wider one
             return
@@ -206,16 +234,19 @@ class Batching:
         if cost < _CHEAPER * min(group.expected, self.cost):
             self.cost = cost
             self._proven_size = group.size
-            self._width = max(2 * group.size, min(_WIDENING * group.size, _widest(cost)))
+            self._width = max(2 * group.size, group.next_width, min(_WIDENING * group.size, _widest(cost)))
             self._allow_probe()
         elif group.size >= self._width or _CHEAPER * cost > self.cost:
-            self.cost = inf
-            self._width = 0
+            self._return_to_spacing()
+
+    def _return_to_spacing(self) -> None:
+        self.cost = inf
+        self._width = 0
 
     def _allow_probe(self) -> None:
         self._probe = Group()
         self._probe_at = -inf
 
 
-def _widest(cost: float) -> int:
-    return max(2, int(_MAX_RISK / cost))
+def _widest(cost: float, max_probe: float = inf) -> int:
+    return max(2, int(min(_MAX_RISK, max_probe) / cost))

@@ -122,13 +122,13 @@ class Spacing:
         """Let calls book the ``seconds`` per pass that they have earned beside a busy application."""
         self._ahead = max(_AHEAD, seconds)
 
-    def note_backlog(self, now: float, calls: int, time_left: float) -> None:
-        """Probe, if that is due. So many ``calls`` wait, and the last has ``time_left`` seconds to its deadline."""
+    def note_backlog(self, now: float, calls: int, time_left: float, max_probe: float) -> None:
+        """Probe, if that is due. The arguments are those of a :class:`Backlog`."""
         if not self.cost:
             return
         mean = sum(self._samples) / len(self._samples)  # with the longest, or a probe would risk more than it may
         spaced = 1 + int(self._ahead / mean)
-        self.batching.probe(now, Backlog(calls, mean, spaced, time_left))
+        self.batching.probe(now, Backlog(calls, mean, spaced, time_left, max_probe))
 
     def book(self, now: float, real_now: float) -> float:
         """Book the time of a starting call, and return its seconds. ``real_now`` is the time of the stopwatch."""

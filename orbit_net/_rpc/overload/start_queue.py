@@ -185,6 +185,7 @@ class StartQueue:
         booked: Those of them whose new calls must not start yet.
         allowance: The seconds of queued and starting work that may still run in this pass. The driver subtracts them.
         untimed: The seconds of the last pass in which no handler ran. The driver sets them.
+        probe_limits: The seconds for which a probe may hold the loop. The lowest applies. Each Raft member adds one.
     """
 
     def __init__(self) -> None:
@@ -193,6 +194,7 @@ class StartQueue:
         self.booked: set[str] = set()
         self.allowance = BUDGET
         self.untimed = 0.0
+        self.probe_limits = [inf]
         self._granted = BUDGET
         self._lanes = [_LaneQueue() for _ in Lane]
         self._by_method: dict[str, dict[Ticket, None]] = {}
@@ -321,8 +323,11 @@ class StartQueue:
         for method, tickets in self._by_method.items():
             if (spacing := self.spacings.get(method)) is not None:
                 spacing.set_share(share_beside(self.untimed))
+                # An impatient call behind a patient batch gets its connection's turn, and so justifies no wide probe.
+                oldest = next(iter(tickets))
                 newest = next(reversed(tickets))
-                spacing.note_backlog(now, len(tickets), newest.arrived + newest.timeout - now)
+                deadline = max(oldest.arrived + oldest.timeout, newest.arrived + newest.timeout)
+                spacing.note_backlog(now, len(tickets), deadline - now, min(self.probe_limits))
 
     def _choose(self, lane: Lane, now: float) -> list[Ticket]:
         chosen = []

@@ -7,6 +7,8 @@ from itertools import cycle
 import anyio
 import pytest
 
+from orbit_net.model import NodeId
+from orbit_net.raft import GrpcRaftTransport, RaftConsensus
 from orbit_net.server import ServerSettings
 from orbit_net.status import Status
 from support.batching_handlers import HANDLERS, data_loader, group_commit, long_window, rotating_shards, single_flight
@@ -39,6 +41,16 @@ async def warmed_up(new_handler, cost=COST):
             for _ in range(10):
                 await stub.unary(b"")
             yield service, partial(stub.unary, b"")
+
+
+@asynccontextmanager
+async def raft_member():
+    """Enter this before any timeout: virtual time jumps to the next timer while a thread loads the log."""
+    node = NodeId("only")
+    async with RaftConsensus(node, [node]) as consensus:
+        await consensus.start(GrpcRaftTransport(node, {}))
+        await consensus.wait_leader()
+        yield consensus
 
 
 def unshared(cost, tasks, *, misses=(True,)):
@@ -144,3 +156,56 @@ async def test_probes_are_rare_and_short_under_overload():
         stalls = await stalls_during(offer(partial(call, timeout=1), 50, 10))
     assert max(stalls) < 0.6
     assert sum(stall > 0.2 for stall in stalls) <= 2
+
+
+async def test_narrower_burst_that_shares_nothing_ends_the_wide_groups():
+    async with warmed_up(group_commit) as (service, call):
+        await burst(call, 100)
+        service.handle = unshared(COST, None)
+        await burst(call, 30)
+        assert max(await stalls_during(burst(call, 30))) < 0.6
+
+
+async def test_cache_that_has_warmed_up_is_spaced_after_a_flush():
+    async with warmed_up(unshared) as (service, call):
+        service.handle = unshared(COST, None, misses=[number in {0, 3, 12, 50} for number in range(100)])
+        await burst(call, 95)
+        for _ in range(4):  # hits
+            await call()
+        service.handle = unshared(COST, None)
+        for _ in range(32):
+            await call()
+        assert max(await stalls_during(burst(call, 30))) < 0.6
+
+
+async def test_impatient_call_behind_a_patient_batch_causes_no_wide_probe():
+    async with warmed_up(unshared, 0.25) as (_, call), anyio.create_task_group() as tasks:
+
+        async def call_later():
+            await anyio.sleep(1.2)
+            await burst(partial(call, timeout=4), 1)
+
+        tasks.start_soon(call_later)
+        assert max(await stalls_during(burst(call, 30))) < 0.8
+
+
+async def test_last_resort_does_not_grow_with_the_timeout():
+    async with warmed_up(unshared, 0.9) as (_, call):
+        assert max(await stalls_during(burst(partial(call, timeout=20), 30))) < 3
+
+
+async def test_burst_that_spacing_serves_in_time_delays_no_raft_heartbeat_for_an_election_timeout():
+    async with raft_member() as consensus, warmed_up(unshared, 0.02) as (_, call):
+        stalls = await stalls_during(burst(partial(call, timeout=3), 100))
+        assert max(stalls) < min(consensus.config.election_timeout)
+
+
+@pytest.mark.parametrize("handler", [group_commit, rotating_shards])
+async def test_batching_handler_keeps_up_beside_a_raft_member(handler):
+    async with raft_member(), warmed_up(handler, 0.03) as (_, call):
+        assert set(await offer(partial(call, timeout=1), 100, 2)) == {Status.OK}
+
+
+async def test_costly_batches_widen_in_time_for_a_short_timeout():
+    async with warmed_up(group_commit, 0.2) as (_, call):
+        assert await burst(partial(call, timeout=0.75), 25) == {Status.OK: 25}
