@@ -255,6 +255,14 @@ def test_config_show_prints_reloadable_toml_with_sources_and_no_secrets(tmp_path
     assert (rows["security.secrets"]["value"], rows["transport.tcp_keepalive"]["value"]) == ("***", 60.0)
 
 
+def test_config_check_rejects_an_invalid_switch_for_load_control(tmp_path, capsys, monkeypatch):
+    file = tmp_path / "a.toml"
+    file.write_text(FILE, "utf-8")
+    monkeypatch.setenv("ORBIT_NET_LOAD_CONTROL", "disabled")
+    assert main(["config", "check", str(file)]) == 1
+    assert "ORBIT_NET_LOAD_CONTROL is 'disabled'" in capsys.readouterr().err
+
+
 def test_config_check_exits_nonzero_and_locates_each_error(tmp_path, capsys):
     file = tmp_path / "a.toml"
     file.write_text(FILE, "utf-8")

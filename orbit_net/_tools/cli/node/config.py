@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
+from orbit_net._base.switches import check_load_control
 from orbit_net._cluster.node.configuration.keys import KEYS, PEERS, Key
 from orbit_net._cluster.node.configuration.kinds import FilePath
 from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE, Setting, Settings, read_settings
@@ -45,7 +46,8 @@ def check(file: File, *, json: Json = False) -> int:
     """
     try:
         settings = read_settings(file, os.environ, {})
-        _check_certificates(NodeConfig.of(replace(settings, mistakes=(*settings.mistakes, *_unreadable(settings)))))
+        issues = (*settings.mistakes, *_unreadable(settings), *_invalid_switches())
+        _check_certificates(NodeConfig.of(replace(settings, mistakes=issues)))
     except ConfigValidationError as error:
         if not json:
             raise
@@ -54,6 +56,14 @@ def check(file: File, *, json: Json = False) -> int:
         return 1
     print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: valid")
     return 0
+
+
+def _invalid_switches() -> Iterator[ConfigIssue]:
+    """Yield an error for a variable that is no key, but would keep the node from starting."""
+    try:
+        check_load_control()
+    except ConfigurationError as error:
+        yield ConfigIssue("ORBIT_NET_LOAD_CONTROL", str(error), "$ORBIT_NET_LOAD_CONTROL")
 
 
 def _unreadable(settings: Settings) -> Iterator[ConfigIssue]:
