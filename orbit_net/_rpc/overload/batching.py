@@ -28,9 +28,8 @@ An example
 A commit takes 60 ms, whatever its size, and 100 calls without a deadline arrive together::
 
     t = 0       2 calls start. They cost 30 ms each, and not 60.
-    t = 0.06    8 calls start, and cost 7.5 ms each.
-    t = 0.12    32 calls start, and cost 1.9 ms each.
-    t = 0.18    The other 58 start. So will all calls of the next such burst.
+    t = 0.06    8 calls start, and together cost no more than the 2. So the width skips a step, to 128.
+    t = 0.12    The other 90 start. So will all calls of the next such burst.
 
 The cost
 --------
@@ -232,12 +231,24 @@ class Batching:
             return
         cost = group.computed / group.size
         if cost < _CHEAPER * min(group.expected, self.cost):
+            self._width = self._width_after(group)
             self.cost = cost
             self._proven_size = group.size
-            self._width = max(2 * group.size, group.next_width, min(_WIDENING * group.size, _widest(cost)))
             self._allow_probe()
         elif group.size >= self._width or _CHEAPER * cost > self.cost:
+            # This counts as a failed probe. Costs that vary make some probes succeed by chance, again and again.
+            self._probe = group
+            self._probe_at = now + _BACKOFF * group.computed
             self._return_to_spacing()
+
+    def _width_after(self, group: Group) -> int:
+        """Return the width that follows a group which was cheaper per call."""
+        is_confirmed = self._width > 0 and group.size >= _SECOND_WIDTH
+        if is_confirmed and _CHEAPER * group.computed <= self.cost * self._proven_size:
+            # The further calls have cost nothing. Small steps would spend a burst's timeout on needless batches.
+            return _WIDENING**2 * group.size
+        affordable = min(_WIDENING * group.size, _widest(group.computed / group.size))
+        return max(2 * group.size, group.next_width, affordable)
 
     def _return_to_spacing(self) -> None:
         self.cost = inf
