@@ -118,7 +118,7 @@ async def test_first_burst_of_costly_batches_meets_a_timeout_of_five_batches(han
         assert await burst(partial(call, timeout=1), 80) == {Status.OK: 80}
 
 
-def test_probe_that_succeeded_by_chance_is_not_repeated_immediately():
+async def test_probe_that_succeeded_by_chance_is_not_repeated_immediately():
     batching = Batching()
     backlog = Backlog(calls=100, cost=COST, spaced=1, time_left=inf, max_probe=inf)
     batching.probe(0, backlog)
