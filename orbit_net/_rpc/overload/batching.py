@@ -236,9 +236,6 @@ class Batching:
             self._proven_size = group.size
             self._allow_probe()
         elif group.size >= self._width or _CHEAPER * cost > self.cost:
-            # This counts as a failed probe. Costs that vary make some probes succeed by chance, again and again.
-            self._probe = group
-            self._probe_at = now + _BACKOFF * group.computed
             self._return_to_spacing()
 
     def _width_after(self, group: Group) -> int:

@@ -3,12 +3,10 @@
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle
-from math import inf
 
 import anyio
 import pytest
 
-from orbit_net._rpc.overload.batching import Backlog, Batching
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, RaftConsensus
 from orbit_net.server import ServerSettings
@@ -116,18 +114,6 @@ async def test_first_burst_needs_few_batches_and_a_later_one_is_not_split(handle
 async def test_first_burst_of_costly_batches_meets_a_timeout_of_five_batches(handler):
     async with warmed_up(handler, 0.2) as (_, call):
         assert await burst(partial(call, timeout=1), 80) == {Status.OK: 80}
-
-
-async def test_probe_that_succeeded_by_chance_is_not_repeated_immediately():
-    batching = Batching()
-    backlog = Backlog(calls=100, cost=COST, spaced=1, time_left=inf, max_probe=inf)
-    batching.probe(0, backlog)
-    for cost in (COST / 2, COST):
-        assert batching.room
-        for group in [batching.join() for _ in range(batching.room)]:
-            batching.settle(0, group, cost)
-    batching.probe(1, backlog)
-    assert not batching.room
 
 
 async def test_failed_probe_is_followed_by_a_wider_one_without_any_deadline():
