@@ -28,6 +28,25 @@ def share_beside(others: float) -> float:
     return min(_SHARE_OF_LOOP * others, MAX_SHARE)
 
 
+class RecurringTime:
+    """Filters the time that other tasks take between two turns of queued work, so that a lone pause earns no share.
+
+    A pause of 80 ms would otherwise become a stall of 240 ms, in which a Raft leader sends no heartbeat.
+    """
+
+    def __init__(self) -> None:
+        # Two, because on trio a task may run twice between two turns, and then not at all.
+        self._earlier = (0.0, 0.0)
+
+    def of(self, seconds: float) -> float:
+        """Record a measurement, and return as much of it as one of the last two had too."""
+        recurring = seconds
+        if seconds > 2 * BUDGET:  # the share of a shorter pause delays no heartbeat by much
+            recurring = min(seconds, max(self._earlier))
+        self._earlier = (self._earlier[1], seconds)
+        return recurring
+
+
 class Burst:
     """Decides when a task that handles messages without waiting must yield to the event loop."""
 

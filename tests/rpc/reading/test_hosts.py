@@ -177,11 +177,12 @@ async def test_slices_grow_with_the_time_that_the_host_takes(poll, longest, size
             for size in sizes:
                 readers.start_soon(reading_of_steps(two_seconds, size).finish)
         tasks.cancel_scope.cancel()
-    assert 1.3 * min(poll, 0.1) <= spent["decoding"] / polls <= longest
+    assert spent["decoding"] / polls <= longest
+    assert spent["decoding"] / (polls - 1) >= 1.3 * min(poll, 0.1)  # the first poll may be a lone pause
 
 
 @pytest.mark.parametrize("backlog", [0.5, 1, 2])
-def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monkeypatch):
+async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monkeypatch):
     times = []
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
     pace = Pace(SliceTotals())
@@ -190,6 +191,16 @@ def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monkeypatc
         pace.run(lambda scale, collection=collection: times.append(scale * SLICE_SECONDS + collection))
         times.append(backlog * times[-1])
     assert times[-2] < 0.02
+
+
+async def test_lone_pause_earns_no_long_slice(monkeypatch):
+    times = []
+    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
+    pace = Pace(SliceTotals())
+    for pause in [0, 0, 0, 0.08] * 3:
+        pace.run(lambda scale: times.append(scale * SLICE_SECONDS))
+        assert times[-1] < 0.025
+        times.append(pause)
 
 
 async def test_receive_after_an_interrupt_of_the_decoder_fails_and_the_lane_continues():

@@ -234,10 +234,11 @@ async def test_rounds_grow_beside_a_host_with_long_passes(work):
     assert work.longest < 300
 
 
-async def test_one_long_pass_gives_a_crowd_no_long_round(work):
+@pytest.mark.parametrize("sources", [1, 200])
+async def test_one_long_pass_earns_no_long_round(work, sources):
     async with watched(work) as tasks:
         for number in range(200):
-            tasks.start_soon(run_piece, work, number, LARGE)
+            tasks.start_soon(run_piece, work, number % sources, LARGE)
         await work.reach(20)
         work.seconds += 0.2
         await work.reach(200)
