@@ -35,15 +35,19 @@ class RecurringTime:
     """
 
     def __init__(self) -> None:
-        # Two, because on trio a task may run twice between two turns, and then not at all.
-        self._earlier = (0.0, 0.0)
+        self._last_pause = 0.0
+        self._recurs_until = -inf
 
-    def of(self, seconds: float) -> float:
-        """Record a measurement, and return as much of it as one of the last two had too."""
-        recurring = seconds
-        if seconds > 2 * BUDGET:  # the share of a shorter pause delays no heartbeat by much
-            recurring = min(seconds, max(self._earlier))
-        self._earlier = (self._earlier[1], seconds)
+    def of(self, seconds: float, now: float) -> float:
+        """Record that other tasks have just run for ``seconds``, and return the part that earns a share."""
+        if seconds <= 2 * BUDGET:  # its share delays no heartbeat by much
+            return seconds
+        recurring = 0.0
+        if now - seconds <= self._recurs_until:
+            recurring = min(seconds, 2 * self._last_pause)  # on trio, a task may run twice between two turns
+        self._last_pause = seconds
+        # If the next pause starts later than this, queued work has had more than its share anyway.
+        self._recurs_until = now + (_SHARE_OF_LOOP + 1) * seconds
         return recurring
 
 

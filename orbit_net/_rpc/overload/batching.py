@@ -28,8 +28,9 @@ An example
 A commit takes 60 ms, whatever its size, and 100 calls without a deadline arrive together::
 
     t = 0       2 calls start. They cost 30 ms each, and not 60.
-    t = 0.06    8 calls start, and together cost no more than the 2. So the width skips a step, to 128.
-    t = 0.12    The other 90 start. So will all calls of the next such burst.
+    t = 0.06    8 calls start, and cost 7.5 ms each.
+    t = 0.12    32 calls start, and cost 1.9 ms each.
+    t = 0.18    The other 58 start. So will all calls of the next such burst.
 
 The cost
 --------
@@ -140,6 +141,8 @@ class Batching:
         self._probe = Group()
         """The latest probe, unless it has succeeded."""
         self._probe_at = -inf
+        self._is_urgent = False
+        """Whether calls were in danger of expiring when the latest probe started."""
         self._hit_groups = 0
         """The consecutive groups that have ended while no call computed, so that none can have done their work."""
 
@@ -178,7 +181,8 @@ class Batching:
             return
         group.width = width
         group.expected = backlog.cost
-        if backlog.urgent_width():
+        self._is_urgent = backlog.urgent_width() > 0
+        if self._is_urgent:
             group.next_width = backlog.last_resort
         self._probe = group
         self._probe_at = now + _BACKOFF * width * backlog.cost
@@ -241,7 +245,7 @@ class Batching:
     def _width_after(self, group: Group) -> int:
         """Return the width that follows a group which was cheaper per call."""
         is_confirmed = self._width > 0 and group.size >= _SECOND_WIDTH
-        if is_confirmed and _CHEAPER * group.computed <= self.cost * self._proven_size:
+        if self._is_urgent and is_confirmed and _CHEAPER * group.computed <= self.cost * self._proven_size:
             # The further calls have cost nothing. Small steps would spend a burst's timeout on needless batches.
             return _WIDENING**2 * group.size
         affordable = min(_WIDENING * group.size, _widest(group.computed / group.size))

@@ -193,14 +193,15 @@ async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monk
     assert times[-2] < 0.02
 
 
-async def test_lone_pause_earns_no_long_slice(monkeypatch):
+@pytest.mark.parametrize(("slices_between", "longest"), [(100, SLICE_SECONDS), (5, 0.16)])
+async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, longest):
     times = []
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
     pace = Pace(SliceTotals())
-    for pause in [0, 0, 0, 0.08] * 3:
+    for pause in ([0.08] + [0] * slices_between) * 3:
         pace.run(lambda scale: times.append(scale * SLICE_SECONDS))
-        assert times[-1] < 0.025
         times.append(pause)
+    assert max(times[::2]) == pytest.approx(longest)
 
 
 async def test_receive_after_an_interrupt_of_the_decoder_fails_and_the_lane_continues():
