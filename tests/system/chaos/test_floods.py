@@ -387,8 +387,8 @@ async def test_oversized_message_is_rejected_at_its_length_prefix(victim):
 async def test_protobuf_that_is_expensive_to_parse_is_rejected_cheaply(victim, kind):
     """CVE-2025-4565: messages that cost more to parse than to send are rejected at a linear cost."""
     data = {
-        # routed_unicast_target.target, 100,001 times
-        "empty messages": lambda: _wrap(3, _wrap(2, b"\x0a\x00" * 120_000)),
+        # A field that is not repeated. As rows of a list, so many empty messages are valid data.
+        "empty messages": lambda: _wrap(3, b"") * 120_000,
         "deep": lambda: b"\x1b" * 200_000,  # groups in groups
         "broken": lambda: _wrap(3, b"\xff" * 200_000),
     }[kind]()
