@@ -323,7 +323,10 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
           call blocks a node's event loop for 20 ms.
 
         After each load, calls continue at a low rate for 3 s. *Recovery* is the time from the end of the load to
-        the last of those calls that fails.""",
+        the last of those calls that fails.
+
+        The three nodes and their client share two cores, so their goodput at 5× varies widely. In three runs on trio,
+        it was between 9 and 70 %.""",
         {f"at {load}×": partial(_percent, load) for load in LOADS}
         | {
             "failed at 0.8×": lambda samples, peer: f"{max(samples[peer]['0.8']['failed']):g}",
