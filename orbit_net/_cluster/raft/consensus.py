@@ -35,7 +35,7 @@ from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
-from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
 
@@ -217,13 +217,13 @@ class RaftConsensus(Openable):
         self._on_turn()
 
     async def _run(self, driver: Driver) -> None:
-        probe_limits = current_pacer().probe_limits
-        max_probe = min(self.config.election_timeout) / 2  # the other half is for the next heartbeat
-        probe_limits.append(max_probe)
+        stall_limits = current_fair_queue().stall_limits
+        max_stall = min(self.config.election_timeout) / 2  # the other half is for the next heartbeat
+        stall_limits.append(max_stall)
         try:
             await driver.run()
         finally:
-            probe_limits.remove(max_probe)
+            stall_limits.remove(max_stall)
             self._stop()
 
     def _stop(self) -> None:

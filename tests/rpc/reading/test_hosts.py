@@ -11,6 +11,7 @@ import pytest
 from orbit_net._rpc.codec.meter import current_meter, report
 from orbit_net._rpc.http2.compression import ENCODINGS, Inflater
 from orbit_net._rpc.reading.pace import SLICE_SECONDS, Pace, SliceTotals
+from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net.codec import Codec, MessageCodec
 from orbit_net.errors import DecodeError
 from support.batches import messages, rows
@@ -193,8 +194,11 @@ async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monk
     assert times[-2] < 0.02
 
 
-@pytest.mark.parametrize(("slices_between", "longest"), [(100, SLICE_SECONDS), (5, 0.16)])
-async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, longest):
+@pytest.mark.parametrize(
+    ("slices_between", "stall_limit", "longest"), [(100, 9, SLICE_SECONDS), (5, 9, 0.16), (5, 0.1, 0.02)]
+)
+async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, stall_limit, longest):
+    monkeypatch.setattr(current_fair_queue(), "stall_limits", [stall_limit])
     times = []
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
     pace = Pace(SliceTotals())
