@@ -198,7 +198,9 @@ class Batching:
         """Record the seconds that a call of ``group`` has computed, or None if it was cut short."""
         if computed:
             self._hit_groups = 0
-        if computed and self.group.size:
+        # A wide probe that was cut short might show nothing, and is not repeated soon.
+        is_probe_filling = self.group.size < _SECOND_WIDTH <= self.group.width
+        if computed and self.group.size and not is_probe_filling:
             self.group = Group()
         if group is None:
             return
