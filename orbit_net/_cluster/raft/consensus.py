@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
@@ -217,8 +218,12 @@ class RaftConsensus(Openable):
         self._on_turn()
 
     async def _run(self, driver: Driver) -> None:
+        def max_stall() -> float:
+            if len(driver.core.log.voters) <= 1:  # no other member can start an election
+                return inf
+            return min(self.config.election_timeout) / 2  # the other half is for the next heartbeat
+
         stall_limits = current_fair_queue().stall_limits
-        max_stall = min(self.config.election_timeout) / 2  # the other half is for the next heartbeat
         stall_limits.append(max_stall)
         try:
             await driver.run()

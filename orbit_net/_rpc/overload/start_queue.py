@@ -61,7 +61,7 @@ from orbit_net._rpc.overload.limits import Kind, Outcome, WaitLimit, has_timed_o
 from orbit_net._rpc.overload.spacing import Spacing
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.overload.batching import Group
@@ -185,7 +185,7 @@ class StartQueue:
         booked: Those of them whose new calls must not start yet.
         allowance: The seconds of queued and starting work that may still run in this pass. The driver subtracts them.
         untimed: The seconds of the last pass in which no handler ran. The driver sets them.
-        probe_limits: The seconds for which a probe may hold the loop. The lowest applies. Each Raft member adds one.
+        max_probe: Returns the seconds for which a probe may hold the loop.
     """
 
     def __init__(self) -> None:
@@ -194,7 +194,7 @@ class StartQueue:
         self.booked: set[str] = set()
         self.allowance = BUDGET
         self.untimed = 0.0
-        self.probe_limits = [inf]
+        self.max_probe: Callable[[], float] = lambda: inf
         self._granted = BUDGET
         self._lanes = [_LaneQueue() for _ in Lane]
         self._by_method: dict[str, dict[Ticket, None]] = {}
@@ -327,7 +327,7 @@ class StartQueue:
                 oldest = next(iter(tickets))
                 newest = next(reversed(tickets))
                 deadline = max(oldest.arrived + oldest.timeout, newest.arrived + newest.timeout)
-                spacing.note_backlog(now, len(tickets), deadline - now, min(self.probe_limits))
+                spacing.note_backlog(now, len(tickets), deadline - now, self.max_probe())
 
     def _choose(self, lane: Lane, now: float) -> list[Ticket]:
         chosen = []

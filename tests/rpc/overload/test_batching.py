@@ -3,10 +3,12 @@
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle
+from math import inf
 
 import anyio
 import pytest
 
+from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, RaftConsensus
 from orbit_net.server import ServerSettings
@@ -44,12 +46,12 @@ async def warmed_up(new_handler, cost=COST):
 
 
 @asynccontextmanager
-async def raft_member():
+async def raft_member(others=("absent",)):
     """Enter this before any timeout: virtual time jumps to the next timer while a thread loads the log."""
-    node = NodeId("only")
-    async with RaftConsensus(node, [node]) as consensus:
+    node = NodeId("local")
+    async with RaftConsensus(node, [node, *map(NodeId, others)]) as consensus:
         await consensus.start(GrpcRaftTransport(node, {}))
-        await consensus.wait_leader()
+        await anyio.sleep(1)  # virtual; its driver has then started
         yield consensus
 
 
@@ -210,6 +212,11 @@ async def test_burst_that_spacing_serves_in_time_delays_no_raft_heartbeat_for_an
 async def test_batching_handler_keeps_up_beside_a_raft_member(handler):
     async with raft_member(), warmed_up(handler, 0.03) as (_, call):
         assert set(await offer(partial(call, timeout=1), 100, 2)) == {Status.OK}
+
+
+async def test_sole_raft_voter_limits_no_stall():
+    async with raft_member(others=()):
+        assert [limit() for limit in current_fair_queue().stall_limits] == [inf]
 
 
 async def test_costly_batches_widen_in_time_for_a_short_timeout():

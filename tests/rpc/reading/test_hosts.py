@@ -195,10 +195,10 @@ async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monk
 
 
 @pytest.mark.parametrize(
-    ("slices_between", "stall_limit", "longest"), [(100, 9, SLICE_SECONDS), (5, 9, 0.16), (5, 0.1, 0.02)]
+    ("slices_between", "stall_limit", "longest"), [(100, 9, SLICE_SECONDS), (5, 9, 0.16), (5, 0.3, 0.02)]
 )
 async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, stall_limit, longest):
-    monkeypatch.setattr(current_fair_queue(), "stall_limits", [stall_limit])
+    monkeypatch.setattr(current_fair_queue(), "stall_limits", [lambda: stall_limit])
     times = []
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
     pace = Pace(SliceTotals())
