@@ -175,7 +175,7 @@ class Batching:
             else:
                 regular = max(regular, _WIDENING * self._probe.size)
             width = max(width, min(regular, _widest(backlog.cost, backlog.max_probe)))
-        elif self._probe.pending or min(width, available) < 2 * self._probe.size:
+        elif self._probe.pending or min(width, available) < self._least_new_width():
             return  # it would only repeat the last one
         if width <= backlog.spaced:
             return
@@ -186,6 +186,12 @@ class Batching:
             group.next_width = backlog.last_resort
         self._probe = group
         self._probe_at = now + _BACKOFF * width * backlog.cost
+
+    def _least_new_width(self) -> int:
+        """Return the width from which an urgent probe may show more than the one that has failed."""
+        if self._is_urgent:
+            return 2 * self._probe.size
+        return min(2 * self._probe.size, _SECOND_WIDTH)  # that one tested another, lighter load
 
     def join(self) -> Group:
         """Count a starting call, and return its group."""

@@ -123,6 +123,15 @@ async def test_failed_probe_is_followed_by_a_wider_one_without_any_deadline():
         assert await seconds_of_burst(call, 200) < 0.5 * 200 * COST
 
 
+async def test_failed_probes_of_a_light_load_do_not_prevent_one_for_calls_that_would_expire():
+    async with warmed_up(unshared) as (service, call):
+        await burst(call, 5)
+        await anyio.sleep(5)
+        await burst(call, 8)
+        service.handle = single_flight(COST, None)
+        assert await burst(partial(call, timeout=1.5), 90) == {Status.OK: 90}
+
+
 async def test_costly_shards_are_probed_before_their_calls_expire():
     async with warmed_up(rotating_shards, 0.2) as (_, call):
         assert await burst(partial(call, timeout=5), 60) == {Status.OK: 60}
