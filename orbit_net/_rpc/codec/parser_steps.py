@@ -23,6 +23,9 @@ def parser_steps(parser: Any, data: bytes, *, accelerated: bool) -> Steps:
     if library is None or not isinstance(cls, type) or parser.__name__ not in ("FromString", "parse", "from_binary"):
         return parser(data)
     if library == "orbit_net":
+        # A class of ours with a hand-written FromString() brings its own steps.
+        if (own_steps := getattr(cls, "_from_string_steps", None)) is not None:
+            return (yield from own_steps(data))
         from orbit_net._rpc.codec.functions import parse_steps
 
         return (yield from parse_steps(cls, data))

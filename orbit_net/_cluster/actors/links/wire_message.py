@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._cluster.actors.links.fast_codec import read_short, written_short
+from orbit_net._rpc.codec.codec import decode_steps
 from orbit_net.codec import Codec
 from orbit_net.model import Failure, Message, MessageConverter
 from orbit_net.proto.orbit.shared import MessageProto
@@ -12,6 +13,7 @@ from orbit_net.proto.orbit.shared import MessageProto
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._rpc.codec.steps import Steps
     from orbit_net.client import ClientStream
     from orbit_net.model import Content, NodeId, Target
     from orbit_net.server import ServerStream
@@ -83,6 +85,13 @@ class WireMessage:
             return cls(*parts)
         proto: MessageProto = _CODEC.decode(data, MessageProto)
         return proto
+
+    @classmethod
+    def _from_string_steps(cls, data: bytes) -> Steps:
+        parts = read_short(data)
+        if parts is not None:
+            return cls(*parts)
+        return (yield from decode_steps(_CODEC, data, MessageProto))
 
     def SerializeToString(self) -> bytes:  # noqa: N802 - as above
         """Encode the message. Raises :class:`EncodeError` or :class:`ValueError` for text that protobuf cannot
