@@ -31,10 +31,24 @@ def grpc(request):
 
 
 @pytest.fixture
-def aio(grpc, anyio_backend_name):
+async def aio(grpc, anyio_backend_name):
     if grpc is not adapter and anyio_backend_name == "trio":
         pytest.skip("not applicable: grpcio does not run on trio")
+    if grpc is not adapter:
+        ignore_events_of_closed_loops(asyncio.get_running_loop())
     return grpc.aio
+
+
+def ignore_events_of_closed_loops(loop):
+    """grpcio has one completion queue per process, so this loop may receive a late event of an earlier test."""
+    previous = loop.get_exception_handler()
+
+    def handle(loop, context):
+        is_from_poller = "_handle_events" in context["message"]
+        if not (is_from_poller and str(context.get("exception")) == "Event loop is closed"):
+            previous(loop, context)
+
+    loop.set_exception_handler(handle)
 
 
 def handlers(grpc, unary):
