@@ -1,6 +1,7 @@
 """The etcd API of a cluster: forwarding, limits, membership, streams and error statuses."""
 
 from contextlib import AsyncExitStack
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -231,6 +232,23 @@ async def test_move_leader_works_through_any_node_and_rejects_unknown_targets():
             assert status.leader == members[target]
         told = await refusal(MaintenanceStub(cluster["a"].channel).move_leader(MoveLeaderRequest(target_id=1)))
         assert told == (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_move_leader_responds_only_when_the_old_leader_knows_the_new_one():
+    async with keyspace_cluster("abc") as cluster:
+        old = cluster["a"]
+        receiver = cluster.wires.receivers[str(old.node_id)]
+        reconnects_at = anyio.current_time() + 1
+
+        def receive(message):
+            if old.consensus.is_leader() or anyio.current_time() > reconnects_at:
+                receiver.receive(message)
+
+        cluster.wires.receivers[str(old.node_id)] = SimpleNamespace(receive=receive)
+        target = (await MaintenanceStub(cluster["b"].channel).status(StatusRequest())).header.member_id
+        await MaintenanceStub(old.channel).move_leader(MoveLeaderRequest(target_id=target))
+        assert old.consensus.get_leader() == NodeId("b")
 
 
 async def test_lease_grant_raises_a_short_ttl_and_rejects_an_excessive_one():

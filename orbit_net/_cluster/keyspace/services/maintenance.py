@@ -11,7 +11,7 @@ from orbit_net._cluster.keyspace.backup import with_checksum
 from orbit_net._cluster.keyspace.core.errors import BAD_TRANSFEREE, NO_LEADER
 from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._cluster.keyspace.services.guard import Guarded
-from orbit_net.errors import ProposalDropped
+from orbit_net.errors import NotLeader, ProposalDropped
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import (
     AlarmMember,
@@ -100,6 +100,10 @@ class MaintenanceService(Guarded, MaintenanceBase):
                 raise GRPCError(*BAD_TRANSFEREE)
             if target != self._consensus.node_id:
                 await self._transfer(target)
+                # This node steps down when the election starts. Like etcd, respond only once the target has won it.
+                leader = await self._consensus.wait_leader()
+                if leader != target:
+                    raise NotLeader(str(leader))  # the request is repeated there
             return MoveLeaderResponse(header=self._header())
 
         return await self._route.lead(

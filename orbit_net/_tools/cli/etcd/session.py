@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
+import anyio
 import typer
 
 from orbit_net._cluster.silence import PeerKind
@@ -18,8 +19,12 @@ if TYPE_CHECKING:
 
     from orbit_net._tools.cli.connection import ConnectionOptions
     from orbit_net.client import Channel
-    from orbit_net.proto.etcdserverpb import Member
+    from orbit_net.proto.etcdserverpb import Member, StatusResponse
 
+_ELECTION_WAIT: Final = 3.0
+"""Seconds to wait for a leader. With etcd's defaults, an election starts within 2 s."""
+_POLL: Final = 0.05
+"""Seconds between requests during that wait. An undisputed election takes only a few round trips."""
 
 ClusterTarget = Annotated[
     str, typer.Argument(metavar="TARGET", help="A member, or a comma-separated list to try in order.")
@@ -48,12 +53,22 @@ async def members_of(channel: Channel, connection: ConnectionOptions) -> list[Me
     return (await ClusterStub(channel, **connection.for_calls()).member_list(MemberListRequest())).members
 
 
+async def _status_with_leader(member: MaintenanceStub) -> StatusResponse:
+    """Return the member's status, after the end of an election if one is running."""
+    deadline = anyio.current_time() + _ELECTION_WAIT
+    while True:
+        status = await member.status(StatusRequest())
+        if status.leader:
+            return status
+        if anyio.current_time() >= deadline:
+            raise CommandError("the cluster has no leader now")
+        await anyio.sleep(_POLL)
+
+
 @asynccontextmanager
 async def leader(channel: Channel, connection: ConnectionOptions) -> AsyncIterator[tuple[Channel, int]]:
     """Yield a channel to the cluster's leader, and the leader's member ID."""
-    status = await MaintenanceStub(channel, **connection.for_calls()).status(StatusRequest())
-    if not status.leader:
-        raise CommandError("the cluster has no leader now")
+    status = await _status_with_leader(MaintenanceStub(channel, **connection.for_calls()))
     if status.header is not None and status.header.member_id == status.leader:
         yield channel, status.leader
         return
