@@ -152,7 +152,11 @@ def repeatable(monkeypatch):
 
     They depend on the order in which trio runs ready tasks. They also depend on the time at which the clock starts,
     because its rounding decides which of two timers is first. That is a power of two, and fixed for 12 days of uptime.
+    A channel checks for a process freeze every 50 ms of wall time, and may then delay a call by a pass of the loop. So
+    the clocks of that check are stopped.
     """
+    monkeypatch.setattr("orbit_net._rpc.transport.freeze.time", float)
+    monkeypatch.setattr("orbit_net._rpc.transport.freeze.monotonic", float)
     monkeypatch.setattr("orbit_net.testing.clock._round_instant", lambda now: 2.0 ** max(20, frexp(now)[1]))
     monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
     monkeypatch.setattr("trio._core._run._r", Random(FIXED_SEED))
@@ -165,11 +169,8 @@ def unpaced(monkeypatch):
 
 
 @pytest.fixture
-def exact_counts(monkeypatch, repeatable, unpaced):
+def exact_counts(repeatable, unpaced):
     """Make an async test call the same functions in each run, however fast or busy the machine is.
 
     The order in which trio runs ready tasks decides how often a reader has to wait, so ``repeatable`` fixes it.
-    A channel checks for a process freeze every 50 ms of wall time, so the clocks of that check are stopped.
     """
-    monkeypatch.setattr("orbit_net._rpc.transport.freeze.time", float)
-    monkeypatch.setattr("orbit_net._rpc.transport.freeze.monotonic", float)

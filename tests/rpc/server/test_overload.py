@@ -94,7 +94,7 @@ async def test_goodput_stays_near_the_capacity_and_service_recovers(work, load, 
             tasks.start_soon(check_health, stub)
             statuses = await offer(call, load * CAPACITY, 10, warm_up=4)
             tasks.cancel_scope.cancel()
-        assert statuses[Status.OK] > (0.6 if leaves_gaps(work, anyio_backend) else 0.85) * 6 * CAPACITY
+        assert statuses[Status.OK] > (0.7 if leaves_gaps(work, anyio_backend) else 0.85) * 6 * CAPACITY
         assert statuses[Status.RESOURCE_EXHAUSTED] > 5 * statuses[Status.DEADLINE_EXCEEDED]
         await anyio.sleep(1)
         assert set(await offer(call, 0.3 * CAPACITY, 2)) == {Status.OK}
