@@ -1,19 +1,15 @@
 """A node of the current code loses its state store, beside peers of an earlier release."""
 
 import shutil
-from contextlib import suppress
 from decimal import Decimal
 
-import anyio
 import pytest
 from administration.cluster import Cluster
 from chaos import wallet_app
 
 from orbit_net.actors import connect
-from orbit_net.errors import SaveFailed
 from support.releases import check_out
 from support.tcp_link import tcp_link
-from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
@@ -24,15 +20,8 @@ KEYS = range(24)
 async def test_peers_of_release_0_3_0_take_over_from_a_node_that_has_lost_its_store(
     tmp_path, postgres_server, directory
 ):
-    async def deposit_once(key):
-        # A node may report its withdrawal before its actors have moved. The results show that no retry counts twice.
-        with anyio.fail_after(HANG):
-            while True:
-                with suppress(SaveFailed):
-                    return await client.actor(wallet_app.Wallet, key).deposit(0, Decimal(1))
-
     async def deposit(wallets):
-        return {await deposit_once(key) for key in wallets}
+        return {await client.actor(wallet_app.Wallet, key).deposit(0, Decimal(1)) for key in wallets}
 
     release, database = check_out("b30e306e", tmp_path / "release"), postgres_server.new_database()
     shutil.copy(wallet_app.__file__, tmp_path)
@@ -48,4 +37,6 @@ async def test_peers_of_release_0_3_0_take_over_from_a_node_that_has_lost_its_st
                 assert await deposit(KEYS) == {0}
                 await link.refuse()
                 await nodes.wait("c", lambda report: report.store.withdrawn_types == ["Wallet"])
+                # The node hands its actors over only after it has published the withdrawal in the directory.
+                await nodes.wait("c", lambda report: not any(actors.active for actors in report.actors))
                 assert (await deposit(KEYS), await deposit(range(100, 124))) == ({1}, {0})
