@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final, Unpack
 import betterproto2
 
 from orbit_net._rpc.codec.runtime import write
-from orbit_net._rpc.codec.steps import Steps, at_once
 from orbit_net.client import Stub
 from orbit_net.codec import Codec
 from orbit_net.errors import EncodeError
@@ -116,10 +115,6 @@ class BatchResponse:
         succeeded = {one for one, txn in inner.items() if txn is not None and txn.succeeded}
         revision = 0 if response.header is None else response.header.revision
         return cls(revision, [one in succeeded for one in response.responses])
-
-    @classmethod
-    def _from_string_steps(cls, data: bytes) -> Steps:
-        return at_once(cls.FromString, data)  # the size of a batch bounds the work
 
 
 class BatchStub(Stub):

@@ -3,12 +3,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from orbit_net._rpc.codec.parsers import parsing_library, report_parser
-
-if TYPE_CHECKING:
-    from orbit_net._rpc.codec.steps import Steps
+from orbit_net._rpc.codec.steps import Steps, at_once
 
 
 def parser_steps(parser: Any, data: bytes, *, accelerated: bool) -> Steps:
@@ -23,12 +21,19 @@ def parser_steps(parser: Any, data: bytes, *, accelerated: bool) -> Steps:
     if library is None or not isinstance(cls, type) or parser.__name__ not in ("FromString", "parse", "from_binary"):
         return parser(data)
     if library == "orbit_net":
-        # A class of ours with a hand-written FromString() brings its own steps.
-        if (own_steps := getattr(cls, "_from_string_steps", None)) is not None:
-            return (yield from own_steps(data))
-        from orbit_net._rpc.codec.functions import parse_steps
-
-        return (yield from parse_steps(cls, data))
+        return (yield from _our_steps(cls, parser, data))
     from orbit_net._rpc.codec.merging.choice import merging_steps
 
     return (yield from merging_steps(library, cls, parser, data))
+
+
+def _our_steps(cls: type, parser: Any, data: bytes) -> Steps:
+    """Parse with one of our classes. A hand-written parser runs in one step, unless its class has steps for it."""
+    from orbit_net._rpc.codec.functions import parse_steps
+
+    if hasattr(cls, "parse"):  # a generated message
+        return parse_steps(cls, data)
+    if hasattr(cls, "_from_string_steps"):
+        steps: Steps = cls._from_string_steps(data)
+        return steps
+    return at_once(parser, data)

@@ -7,6 +7,8 @@ import pytest
 from orbit_net._cluster.state.etcd import StateKeys
 from orbit_net._cluster.state.etcd_wire import BatchResponse
 from orbit_net._cluster.state.store import CommitUnknown, Write
+from orbit_net._rpc.codec.parser_steps import parser_steps
+from orbit_net._rpc.codec.steps import drain
 from orbit_net.errors import DecodeError
 from orbit_net.proto import etcdserverpb as pb
 from support.keyspace_cluster import keyspace_cluster
@@ -67,6 +69,7 @@ def test_response_keeps_the_order_of_repeated_outcomes(revision):
     responses = [saved, rejected, pb.ResponseOp(), checked, saved, rejected, stored]
     data = bytes(pb.TxnResponse(header=header, succeeded=True, responses=responses))
     assert BatchResponse.FromString(data) == BatchResponse(revision, [True, False, False, True, True, False, False])
+    assert drain(parser_steps(BatchResponse.FromString, data, accelerated=True)) == BatchResponse.FromString(data)
 
 
 @pytest.mark.parametrize("data", [b"\x1a\x05", b"\x1a\x02\x22\x05"])

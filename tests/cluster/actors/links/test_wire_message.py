@@ -5,6 +5,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from orbit_net._cluster.actors.links.wire_message import WireMessage, opened
+from orbit_net._rpc.codec.parser_steps import parser_steps
+from orbit_net._rpc.codec.steps import drain
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from orbit_net.model import (
@@ -80,6 +82,10 @@ def reading(read, data):
         return str(error)
 
 
+def in_steps(data):
+    return drain(parser_steps(WireMessage.FromString, data, accelerated=True))
+
+
 def long_way(data):
     """Read by the messages of protobuf alone."""
     return CODEC.decode(data, MessageProto)
@@ -91,6 +97,7 @@ def test_fast_codec_writes_the_same_bytes_as_the_protobuf_codec(message):
     data = message.SerializeToString()
     assert data == CODEC.encode(message.to_proto(), MessageProto)
     assert parts(opened(WireMessage.FromString(data))) == parts(message)
+    assert parts(opened(in_steps(data))) == parts(message)
 
 
 @pytest.mark.slow
@@ -101,7 +108,7 @@ def test_fast_and_protobuf_codecs_agree_on_corrupted_input(message, other, data)
     at, to = data.draw(st.integers(0, len(one))), data.draw(st.integers(0, len(two)))
     byte = bytes([data.draw(st.integers(0, 255))])
     for changed in (one[:at], one[at:], one + two, one[:at] + two[to:], one[:at] + byte + one[at + 1 :], byte + one):
-        assert reading(WireMessage.FromString, changed) == reading(long_way, changed)
+        assert reading(WireMessage.FromString, changed) == reading(long_way, changed) == reading(in_steps, changed)
 
 
 @pytest.mark.once
