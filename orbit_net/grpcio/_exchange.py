@@ -121,9 +121,7 @@ class Method:
             run = run_serializer if len(data) <= SMALL else run_deserializer
             return run(self._response_deserializer, data)
         except Exception as error:  # from application code
-            if is_from_signal_handler(error):
-                raise
-            self._log_invalid_response(error)
+            self._report_invalid_response(error)
             return None
 
     def _deserialize_steps(self, data: bytes) -> Steps:
@@ -133,12 +131,12 @@ class Method:
         try:
             return (yield from deserializer_steps(self._response_deserializer, data))
         except Exception as error:  # from application code
-            if is_from_signal_handler(error):
-                raise
-            self._log_invalid_response(error)
+            self._report_invalid_response(error)
             return None
 
-    def _log_invalid_response(self, error: Exception) -> None:
+    def _report_invalid_response(self, error: Exception) -> None:
+        if is_from_signal_handler(error):
+            raise error
         _log.error("failed to deserialize a response of %s", self._path, exc_info=error)
 
 
