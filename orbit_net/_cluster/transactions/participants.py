@@ -30,6 +30,7 @@ from orbit_net._cluster.transactions.core.messages import (
 )
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.deletions import DeletionReview
 from orbit_net._cluster.transactions.disk import DiskLog
 from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
@@ -213,6 +214,7 @@ class DurableParticipants(Openable):
         self.config = config or ParticipantConfig()
         self._behaviours: dict[str, Behaviour] = {}
         self._core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed)
+        self._core._on_deletion = DeletionReview()  # noqa: SLF001 - not public
         self._sender = sender
         self._log = MemoryVoteLog() if log is None else log
         self._admission: Admission | None = None

@@ -145,3 +145,63 @@ def test_deletion_succeeds_and_each_operation_runs_once(kinds):
 def test_change_without_a_return_fails(kinds):
     with pytest.raises(InvocationFailed, match="must return the state"):
         state_after(Counting(), '{"a":0,"b":0}', operations_of(*kinds))
+
+
+class Forgetful(Misspelt):
+    def apply(self, state, operation):  # noqa: RET503
+        if operation.operation_type == "credit":
+            return state
+
+
+class BareReturn(Misspelt):
+    def apply(self, state, operation):
+        if operation.operation_type == "close":
+            return  # noqa: RET502
+        return state
+
+
+class Exhaustive(Misspelt):
+    def apply(self, state, operation):
+        try:
+            match operation.operation_type:
+                case "close":
+                    return None
+                case _:
+                    return state
+        except KeyError:
+            raise ValueError from None
+
+
+class Stateless(Forgetful):
+    def initial(self, actor):
+        return None
+
+
+class Large(Account):
+    def initial(self, actor):
+        return {"balance": 0, "notes": "x" * 400_000}
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("behaviour", "names", "cause"),
+    [
+        (Forgetful, ["close"], "without returning a value"),
+        (BareReturn, ["close"], "without returning a value"),
+        (Large, ["credit"] * 4 + ["debit"], "too large to check"),
+        (Forgetful, ["credit"], None),
+        (Stateless, ["close"], None),
+        (Account, ["close"], None),
+        (Exhaustive, ["close"], None),
+    ],
+)
+async def test_only_a_deletion_that_may_be_a_forgotten_return_is_logged_once(behaviour, names, cause, caplog):
+    async with DurableParticipants(NODE) as participants:
+        participants.register("Account", behaviour())
+        ann = participants.find(ANN)
+        for _ in range(2):
+            identity = TransactionId.new(NODE)
+            assert str(await ann.prepare(identity, operations(*names), 5.0)) == "YES"
+            await ann.abort(identity, "")
+    assert caplog.text.count("deletes the actor's state") == (cause is not None)
+    assert (cause or "") in caplog.text

@@ -19,17 +19,24 @@ from orbit_net._base.strict_json import read_json
 from orbit_net.errors import InvocationFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
+
+    OnDeletion = Callable[[Behaviour, TransactionOperation, bool], None]
 
 _MAX_COMPARED: Final = 1_000_000
 """Characters of states that one transaction notes for an actor: about 10 ms. Later operations are not checked."""
 
 
-def state_after(behaviour: Behaviour, text: str, operations: Sequence[TransactionOperation]) -> Any:
-    """Return the state that ``operations`` make of the JSON ``text``. Raises whatever the behaviour raises."""
+def state_after(
+    behaviour: Behaviour, text: str, operations: Sequence[TransactionOperation], on_deletion: OnDeletion | None = None
+) -> Any:
+    """Return the state that ``operations`` make of the JSON ``text``. Raises whatever the behaviour raises.
+
+    ``on_deletion`` gets each operation that deletes a state, and whether that state was checked for a change.
+    """
     state, compared = read_json(text), 0
     for position, operation in enumerate(operations):
         # The first state can be read again. A later one need not be JSON, so its repr is noted.
@@ -47,4 +54,6 @@ def state_after(behaviour: Behaviour, text: str, operations: Sequence[Transactio
                 "apply() changed its state in place and returned None; it must return the state. "
                 "To delete the state, return None without changing it"
             )
+        if argument is not None and on_deletion is not None:
+            on_deletion(behaviour, operation, bool(before))
     return state

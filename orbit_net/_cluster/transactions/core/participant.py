@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.history import Name
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
+    from orbit_net._cluster.transactions.core.operations import OnDeletion
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
 
@@ -151,6 +152,7 @@ class ParticipantCore:
         self.config = config
         self.behaviours = behaviours
         self._failed = failed or _only_exceptions
+        self._on_deletion: OnDeletion | None = None
         self._states: dict[AddressableReference, str] = {}
         self._votes: dict[Name, str | None] = {}
         self._locks = LockTable(config)
@@ -357,7 +359,7 @@ class ParticipantCore:
             changes = [operation for operation in operations if not is_read(operation)]
             if not changes:
                 return None
-            return json_of("the state", state_after(behaviour, text, changes))
+            return json_of("the state", state_after(behaviour, text, changes, self._on_deletion))
         except TransactionRefused:
             raise
         except BaseException as error:
