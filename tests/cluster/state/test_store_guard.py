@@ -2,8 +2,9 @@
 
 import json
 import shutil
+import sqlite3
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from itertools import permutations
 from types import SimpleNamespace
 
@@ -12,7 +13,7 @@ import pytest
 
 from orbit_net._cluster.node.store import guard as store_guard
 from orbit_net._cluster.node.store.backend import new_store
-from orbit_net._cluster.node.store.record import recorded_identity
+from orbit_net._cluster.node.store.record import recorded_identity, recorded_save
 from orbit_net._cluster.node.store.rules import WrongStore
 from orbit_net._cluster.state import copying
 from orbit_net._cluster.state.identity import read_identity
@@ -434,6 +435,39 @@ async def test_rolled_back_sqlite_file_is_reported_at_startup(stores):
     older.replace(database)
     async with running(file) as node:
         assert "has generation 1, but had 2" in health(node).warnings()[0]
+    async with running(file) as node:
+        assert health(node).warnings() == []
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
+async def test_rollback_of_the_last_save_while_the_node_is_stopped_is_reported_once(stores):
+    file = stores.config("sqlite")
+    database = stores.folder / "a" / "state.db"
+    older = stores.folder / "older"
+    async with running(file) as node:
+        await wallet(node).deposit(100)
+        with closing(sqlite3.connect(database)) as source, closing(sqlite3.connect(older)) as target:
+            source.backup(target)
+        await wallet(node).deposit(1)
+    older.replace(database)
+    async with running(file) as node:
+        assert "Wallet/ann had version" in health(node).warnings()[0]
+    for balance in (101, 102):
+        async with running(file) as node:
+            assert await wallet(node).deposit(1) == balance
+            assert health(node).warnings() == []
+
+
+@one_loop
+async def test_running_node_records_its_last_save_and_ignores_a_damaged_record(stores, monkeypatch):
+    monkeypatch.setattr(store_guard, "_RECORD_INTERVAL", 0.05)
+    file = stores.config("sqlite")
+    folder = stores.folder / "a"
+    await deposit(file, 100)
+    (folder / "last-save.json").write_bytes(b"\xff{")
+    async with running(file) as node:
+        await wallet(node).deposit(1)
+        await until(lambda: recorded_save(folder, recorded_identity(folder)) == ("Wallet/ann", 2))
 
 
 # --- health ------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ The guard runs a *check* every second, which detects two faults:
   with the identities that this node and its peers have recorded.
 - A store that has lost data. The node remembers the versions of a few records, such as those that it has saved last.
   The check reads these *witnesses* again. Versions never decrease, so a lower version proves that the store was rolled
-  back.
+  back. The latest save is also recorded in the node's folder, as a witness for its next start.
 
 Requests to the store must not rely on an outdated check. So a request waits for a new check if the last check is over
 2 s old, or if any request has failed since the last check.
@@ -35,7 +35,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.node.store.record import record_identity, recorded_identity
+from orbit_net._cluster.node.store.record import record_identity, record_save, recorded_identity, recorded_save
 from orbit_net._cluster.node.store.rules import StoreClaim, WrongStore, check_peers, check_record, remedy
 from orbit_net._cluster.state.identity import IDENTITY, Identity, identity_in, read_identity, update_identity
 from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced
@@ -59,6 +59,8 @@ _VALID: Final = 2.0
 """Seconds for which requests rely on a check."""
 _PEER_INTERVAL: Final = 60.0
 """Seconds between two comparisons with the peers while the node serves."""
+_RECORD_INTERVAL: Final = 10.0
+"""Seconds between two records of the latest save. Each costs two fsyncs, and a crash forgets the saves since."""
 _SAVES: Final = 4
 """The latest saves that are witnesses. Concurrent batches are not acknowledged in the order of the store's log."""
 _CONFLICTS: Final = 32
@@ -116,6 +118,7 @@ class StoreGuard:
         self._saved: deque[tuple[str, int]] = deque(maxlen=_SAVES)
         self._expected: deque[tuple[str, int]] = deque(maxlen=_CONFLICTS)
         self._verified: list[tuple[str, int]] = []
+        self._recorded_save: tuple[str, int] | None = None
         # The test write.
         self._must_write = False
         self._unwritable: str | None = None
@@ -215,6 +218,10 @@ class StoreGuard:
         self._clock = current_backend().clock
         if self._folder is not None:
             self._recorded = await to_thread.run_sync(recorded_identity, self._folder)
+            if self._recorded is not None:
+                save = await to_thread.run_sync(recorded_save, self._folder, self._recorded)
+                if save is not None:
+                    self._expected.append(save)
 
     async def check_at_start(self) -> None:
         """Compare the store with the node's record. Raises :class:`WrongStore`, and the errors of the store."""
@@ -241,6 +248,8 @@ class StoreGuard:
             await self._wake.wait()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._run_slow_checks, host)
+            if self._folder is not None:
+                tasks.start_soon(self._run_recording, self._folder)
             tasks.start_soon(host.watch_outages)
             while True:
                 await self._check(host)
@@ -258,6 +267,28 @@ class StoreGuard:
             if self._is_serving and self._clock() - polled >= _PEER_INTERVAL:
                 await self._poll_peers(host)
                 polled = self._clock()
+
+    async def _run_recording(self, folder: Path) -> None:
+        """Record the latest save periodically, and when the node stops."""
+        try:
+            while True:
+                await anyio.sleep(_RECORD_INTERVAL)
+                await self._record_save(folder)
+        except anyio.get_cancelled_exc_class():
+            with anyio.CancelScope(shield=True):
+                await self._record_save(folder)
+            raise
+
+    async def _record_save(self, folder: Path) -> None:
+        saves = self._saved or self._verified
+        if not saves or saves[-1] == self._recorded_save or self._recorded is None:
+            return
+        latest = saves[-1]
+        try:
+            await run_to_completion(record_save, folder, self._recorded, *latest)
+        except OSError as error:
+            _log.warning("%s failed to record its latest save: %s", self._node, error)
+        self._recorded_save = latest
 
     # --- one check -------------------------------------------------------------------------------
 
@@ -300,7 +331,8 @@ class StoreGuard:
         else:
             lost = await self._lost_save()
             if found.generation < recorded.generation:
-                lost = lost or f"{self._name} has generation {found.generation}, but had {recorded.generation}"
+                if lost is None or not self._is_serving:
+                    lost = f"{self._name} has generation {found.generation}, but had {recorded.generation}"
                 await self._record(found)
             if lost is not None:
                 await self._reload(host)

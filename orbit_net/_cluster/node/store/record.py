@@ -1,10 +1,16 @@
-"""The file ``store.json`` in a node's data folder: the identity of the state store that the node uses. Blocking."""
+"""A node's records of its state store, in its data folder. Blocking.
+
+``store.json`` has the store's identity. ``last-save.json`` has the node's latest save in that identity's generation. A
+later generation makes that file obsolete: a store that has lost the save has lost the generation too.
+"""
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.state.identity import decode_identity
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.directory import LogDirectory
@@ -16,10 +22,11 @@ if TYPE_CHECKING:
     from orbit_net._cluster.state.identity import Identity
 
 _FILE: Final = "store.json"
+_LAST_SAVE: Final = "last-save.json"
 
 
 def has_recorded_identity(folder: Path) -> bool:
-    """Return whether the folder has the file."""
+    """Return whether the folder has ``store.json``."""
     return os.path.lexists(folder / _FILE)
 
 
@@ -33,11 +40,27 @@ def recorded_identity(folder: Path) -> Identity | None:
 
 
 def record_identity(folder: Path, identity: Identity | None) -> None:
-    """Replace the file durably; None removes it. Raises :class:`StorageError`."""
+    """Replace ``store.json`` durably; None removes it. Raises :class:`StorageError`."""
     try:
         if identity is None:
             (folder / _FILE).unlink(missing_ok=True)
         else:
             LogDirectory(folder, LocalFiles()).replace(_FILE, identity.encode())
+        (folder / _LAST_SAVE).unlink(missing_ok=True)  # after a rollback, its generation would come again
     except OSError as error:
         raise StorageError(f"failed to record the identity of the state store in {folder}: {error}") from None
+
+
+def recorded_save(folder: Path, identity: Identity) -> tuple[str, int] | None:
+    """Return the actor and version of the latest save. The file is only evidence, so an unreadable one is ignored."""
+    with suppress(OSError, ValueError):
+        match read_json((folder / _LAST_SAVE).read_text("utf-8")):
+            case {"id": identity.id, "generation": identity.generation, "actor": str(actor), "version": int(version)}:
+                return actor, version
+    return None
+
+
+def record_save(folder: Path, identity: Identity, actor: str, version: int) -> None:
+    """Record the latest save durably. Raises :class:`OSError`."""
+    fields = {"id": identity.id, "generation": identity.generation, "actor": actor, "version": version}
+    LogDirectory(folder, LocalFiles()).replace(_LAST_SAVE, write_json(fields).encode())
