@@ -15,6 +15,8 @@ import pytest
 from packaging.requirements import Requirement
 
 from orbit_net import message as pb
+from orbit_net._rpc.codec.json import plugin_names
+from orbit_net._rpc.codec.steps import drain
 from orbit_net.codec import Codec, JsonCodec
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.proto.google.protobuf import Any
@@ -104,3 +106,42 @@ def test_requirement_admits_both_minor_versions_of_betterproto2():
     [allowed] = [one.specifier for one in map(Requirement, project["dependencies"]) if one.name == "betterproto2"]
     assert "0.9.1" in allowed
     assert "0.10.0" in allowed
+
+
+@dataclass(eq=False, repr=False)
+class Team(betterproto2.Message):
+    user_ids: "list[int]" = betterproto2.field(1, "int32", repeated=True)
+
+
+class DerivedTeam(Team):
+    """Its own library reads its JSON."""
+
+
+@pytest.mark.parametrize("in_steps", [False, True])
+@pytest.mark.parametrize(
+    ("cls", "document", "expected", "warnings"),
+    [
+        (Team, {"userIds": [1]}, [1], 0),
+        (Team, {"user_ids": [1]}, [1], 0),
+        (Team, {"userIDs": [1]}, [1], 1),
+        (Team, {"userIDs": [1] * 20_000}, [1] * 20_000, 1),
+        (Team, {"userIds": [1], "userIDs": [2]}, [1], 1),
+        (Team, {"members": [1]}, [], 1),
+        (DerivedTeam, {"userIds": [1]}, [1], 0),
+        (DerivedTeam, {"members": [1]}, [], 1),
+    ],
+)
+def test_json_name_that_a_plugins_class_lacks_is_matched_and_logged(
+    cls, document, expected, warnings, in_steps, caplog
+):
+    plugin_names._reported.discard(cls)
+    data = json.dumps(document).encode()
+    for _ in range(2):
+        team = drain(JsonCodec()._decode_steps(data, cls)) if in_steps else JsonCodec().decode(data, cls)
+        assert team.user_ids == expected
+    assert caplog.text.count("has no field with the JSON name") == warnings
+
+
+def test_generated_class_ignores_another_spelling_silently(caplog):
+    assert JsonCodec().decode(b'{"TOKEN": "a"}', Ours) == Ours()
+    assert not caplog.records
