@@ -24,6 +24,7 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from orbit_net._cluster.actors.durable.encoding.conversion import Visitor
     from orbit_net._cluster.actors.durable.encoding.leaves import Leaves
     from orbit_net._cluster.actors.durable.encoding.state import StoredState
     from orbit_net._cluster.actors.durable.encoding.unknown_fields import UnknownFields
@@ -99,16 +100,15 @@ class MethodDefinition:
             return write_json(visiting(FOR_OLD_PROXY, within, "result", self._encode_result, value))
         return write_json(within("result", self._encode_result, value))
 
-    def decode_result(self, value: Any, keeper: Callable[[], UnknownFields] | None = None) -> Any:
-        """Convert the JSON of a result. A newer node may return more fields, which go to ``keeper()`` if given."""
+    def decode_result(self, value: Any, keeper: Callable[[], Visitor]) -> Any:
+        """Convert the JSON of a result. A newer node may return more fields, which go to ``keeper()``."""
         if type(value) is self._plain_result:
             return value
         try:
             return within("result", self._decode_result, value)
         except Mismatch:
-            if keeper is not None:
-                with suppress(Mismatch):  # an unknown value of a protobuf enum cannot be kept, but the call has run
-                    return visiting(keeper(), within, "result", self._decode_result, value)
+            with suppress(Mismatch):  # an unknown value of a protobuf enum cannot be kept, but the call has run
+                return visiting(keeper(), within, "result", self._decode_result, value)
             return visiting(IGNORE_UNKNOWN, within, "result", self._decode_result, value)
 
     def defaults(self) -> dict[str, Any]:

@@ -54,6 +54,24 @@ class Ambiguous(Mismatch):
     """A value without a tag fits several members equally well."""
 
 
+class TypeChange:
+    """Logs the first value of one annotation that is saved as one member of a union, and read as another."""
+
+    def __init__(self, place: str) -> None:
+        self._place = place
+        self._is_logged = False
+
+    def report(self, value: Any, read: Any) -> None:
+        """Log the types, but not the values."""
+        if not self._is_logged:
+            self._is_logged = True
+            text = (
+                "a saved %s in %s will be read back as an equal %s of another union member, "
+                "because both have the same JSON; annotate it with only one of them"
+            )
+            _log.warning(text, type(value).__name__, self._place, type(read).__name__)
+
+
 class UnionConverter:
     """Converts the values of two or more ``members``, whose classes write tags. ``stored`` is for state.
 
@@ -79,6 +97,7 @@ class UnionConverter:
         self._by_kind = {layout.kind: one for one, layout in classes}
         self._by_name = {layout.name: one for one, layout in classes if counts[layout.name] == 1}
         self._has_warned = not stored
+        self._type_change = TypeChange(names)
         self._contested = {layout.kind for one, layout in classes if any(_may_read(other, one) for other in members)}
         """The classes whose JSON might be taken for another member's."""
 
@@ -140,6 +159,8 @@ class UnionConverter:
             if read == value and is_same(self._read(labelled := tagged(written, tag)), meant):
                 return labelled
         if is_equal:  # no tag keeps its type: a boolean takes none, and a tuple has its own
+            if any(is_same(meant, value) for _, meant, _ in equal):
+                self._type_change.report(value, self._read(first))
             return first
         raise self._misread(value)
 

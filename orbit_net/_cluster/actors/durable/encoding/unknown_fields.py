@@ -11,7 +11,8 @@ top-level unknown fields of the old state.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+import logging
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable.encoding import tags
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.durable.encoding.conversion import Layout
 
+_log: Final = logging.getLogger("orbit_net.messaging")
+
 
 class _Kept(NamedTuple):
     owner: Any
@@ -46,9 +49,10 @@ class _Kept(NamedTuple):
 class UnknownFields(Visitor):
     """The objects that one turn has read, with their unknown fields."""
 
-    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown")
+    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown", "has_read_clock")
 
     def __init__(self) -> None:
+        self.has_read_clock = False
         self._objects: dict[int, Any] = {}
         self._unknown: dict[int | bytes, _Kept] = {}
         """By the identity of the object, and for Google's messages also by marker."""
@@ -87,6 +91,10 @@ class UnknownFields(Visitor):
                 )
         elif unknown is not None:
             self._keep(_Kept(value, layout.kind, unknown), value)
+
+    def read_clock(self) -> None:
+        """Record that a missing field has got its default from the clock."""
+        self.has_read_clock = True
 
     def _keep(self, kept: _Kept, owner: Any) -> None:
         self._unknown[id(owner)] = kept._replace(owner=owner)
@@ -134,6 +142,35 @@ class UnknownFields(Visitor):
             self._state = self._restored = self._new_kinds = None
         lost = (kept for kept in self._unknown.values() if kept.kind in new_kinds and id(kept.fields) not in restored)
         return written, {name for kept in lost for name in kept.names()}
+
+
+class DroppedFields(Visitor):
+    """The classes whose unknown fields were dropped from results, because no turn was there to keep them.
+
+    That is harmless until the caller sends such an object back.
+    """
+
+    __slots__ = ("_seen", "unreported")
+
+    def __init__(self) -> None:
+        self._seen: set[type] = set()
+        self.unreported: set[type] = set()
+
+    def decoded(self, layout: Layout, value: Any, unknown: Any) -> None:
+        """Record the class of an object that has unknown fields."""
+        if unknown is not None and layout.kind not in self._seen:
+            self._seen.add(layout.kind)
+            self.unreported.add(layout.kind)
+
+    def encoded(self, layout: Layout, value: Any, written: Any) -> None:
+        """Log the first argument of each such class."""
+        if layout.kind in self.unreported:
+            self.unreported.remove(layout.kind)
+            text = (
+                "sending a %s to an actor, after receiving one with fields that this program's class lacks: "
+                "an object that is sent back loses those fields; upgrade this caller"
+            )
+            _log.warning(text, layout.kind.__name__)
 
 
 def _on_copy(original: Any, copy: Any) -> None:

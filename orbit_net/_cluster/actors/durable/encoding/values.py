@@ -30,18 +30,21 @@ from orbit_net._cluster.actors.durable.encoding.classes import (
     without_aliases,
 )
 from orbit_net._cluster.actors.durable.encoding.conversion import (
+    IGNORE_UNKNOWN,
     Converter,
     Layout,
     Mismatch,
     below,
     checked,
+    is_same,
     unexpected,
+    visiting,
     visitor,
     within,
 )
 from orbit_net._cluster.actors.durable.encoding.scalars import SCALARS, STORED_SCALARS
 from orbit_net._cluster.actors.durable.encoding.tags import UNTAGGED, tag_of, tagged
-from orbit_net._cluster.actors.durable.encoding.unions import UnionConverter
+from orbit_net._cluster.actors.durable.encoding.unions import TypeChange, UnionConverter
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -111,7 +114,8 @@ class Converters:
             return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any, in_union=in_union))
         if origin in _MAPPINGS:
             key, value = arguments or (str, Any)
-            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union))
+            change = TypeChange(f"the keys of {_label(annotation)}") if self._exact and _has_union(key) else None
+            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union), change)
         if origin in _LOSSY or arguments or not isinstance(origin, type):
             raise _unsupported(annotation)
         known = self._classes
@@ -165,6 +169,11 @@ class Converters:
             lambda value: None if value is None else decode(value),
             plain or NoneType,
         )
+
+
+def _has_union(annotation: Any) -> bool:
+    annotation = without_aliases(annotation)
+    return get_origin(annotation) in (Union, UnionType) or any(map(_has_union, get_args(annotation)))
 
 
 def _label(annotation: Any) -> str:
@@ -297,8 +306,8 @@ def _fixed(items: list[Converter]) -> Converter:
     return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))
 
 
-def _mapping(key: Converter, item: Converter) -> Converter:
-    """A key that is not a string in JSON is written as its JSON text."""
+def _mapping(key: Converter, item: Converter, change: TypeChange | None) -> Converter:
+    """A key that is not a string in JSON is written as its JSON text. ``change`` is for saved keys with a union."""
     plain_key, plain = str if key.plain is str else None, item.plain
 
     def read_key(text: str) -> Any:
@@ -322,8 +331,14 @@ def _mapping(key: Converter, item: Converter) -> Converter:
             raise Mismatch(str(error)) from None
         if isinstance(value, time) and tag_of(written) is not None:
             raise Mismatch("the time would lose its time zone as a key")
-        if text is not value and read_key(text) != value:
+        if text is value:
+            return text
+        read = read_key(text)
+        if read != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
+        # An int for a float is converted on purpose, which decoding its JSON value shows.
+        if change and not is_same(read, value) and is_same(visiting(IGNORE_UNKNOWN, key.decode, written), value):
+            change.report(value, read)
         return text
 
     def convert(keys: Callable[[Any], Any], values: Callable[[Any], Any], given: Any) -> Any:

@@ -15,6 +15,7 @@ import anyio
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._cluster.actors.chain import free
+from orbit_net._cluster.actors.durable.encoding.unknown_fields import DroppedFields
 from orbit_net._cluster.actors.durable.schema.guard import Incompatible, SchemaGuard, cause_of
 from orbit_net._cluster.actors.durable.turns.transaction import NOT_COMMITTED
 from orbit_net._cluster.actors.failure import refusal
@@ -83,6 +84,7 @@ class Host:
     ) -> None:
         self.node = node
         self.random = random
+        self.dropped_fields = DroppedFields()
         self.redeliver = redeliver
         self.clock: Callable[[], float] = time.time
         """Returns seconds since the epoch."""

@@ -11,7 +11,7 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._cluster.actors.chain import calling
 from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.encoding import tags
-from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch, visiting
+from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch, Visitor, visiting
 from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turns.turn_context import TurnContext
 from orbit_net._cluster.actors.links.call_order import Line, Place, placed_invocation
@@ -68,11 +68,14 @@ class DurableRef(ActorRef):
         if signature is None:
             return value
         turn = calling.get()
-        keeper = turn.keep_unknown if isinstance(turn, TurnContext) and not turn.over else None
+        keeper = turn.keep_unknown if isinstance(turn, TurnContext) and not turn.over else self._dropped_fields
         try:
             return self._definition.method(method).decode_result(value, keeper)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
+
+    def _dropped_fields(self) -> Visitor:
+        return self._host.dropped_fields
 
     def _encoded(self, method: str, given: Any, turn: TurnContext | None) -> tuple[Any, str]:
         """Return the JSON value of typed arguments, and the ``tags`` of their header."""
@@ -80,7 +83,9 @@ class DurableRef(ActorRef):
         is_named = isinstance(given, dict)
         arguments = ((), given) if is_named else (given, {})
         try:
-            if turn is None or turn.unknown is None:
+            if turn is None and self._host.dropped_fields.unreported:
+                given = visiting(self._host.dropped_fields, definition.encode, *arguments)[is_named]
+            elif turn is None or turn.unknown is None:
                 given = definition.encode(*arguments)[is_named]
             else:
                 given = visiting(turn.unknown, definition.encode, *arguments)[is_named]
