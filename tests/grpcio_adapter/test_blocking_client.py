@@ -263,6 +263,12 @@ def test_grpcio_channel_options_map_to_native_settings(target):
         assert channel.unary_unary(UNARY)(b"a") == b"a"
 
 
+@pytest.mark.parametrize(("size", "limit"), [(100, 16_384), (80_000, 100_000), (-1, 2**31 - 1), (2**31 - 1, 2**31 - 1)])
+def test_channel_accepts_metadata_up_to_grpcios_hard_limit(target, size, limit):
+    with grpcio.insecure_channel(target, [("grpc.max_metadata_size", size)]) as channel:
+        assert channel.at_home()[1].settings.max_header_list == limit
+
+
 def test_channel_wrapped_for_grpcio_keeps_its_retries_and_serves_native_stubs_too(target, service):
     retry = {"maxAttempts": 2, "initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1}
     config = {"methodConfig": [{"name": [{}], "retryPolicy": retry | {"retryableStatusCodes": ["UNAVAILABLE"]}}]}

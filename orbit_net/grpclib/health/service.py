@@ -99,10 +99,10 @@ class Health(GrpcHealthService):
                 await stream.send_message(_as_pb2(response))
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Return the handlers. Only an overridden ``Check`` or ``Watch`` needs google.protobuf."""
+        """Return the handlers. Only an overridden or patched ``Check`` or ``Watch`` needs google.protobuf."""
         mapping = super().__mapping__()
-        for name in ("Check", "Watch"):
-            if getattr(type(self), name) is not getattr(Health, name):
+        for name, original in _OWN_HANDLERS.items():
+            if getattr(getattr(self, name), "__func__", None) is not original:
                 path, messages = f"/grpc.health.v1.Health/{name}", _messages()
                 handler = mapping[path]._replace(
                     func=getattr(self, name),
@@ -111,6 +111,9 @@ class Health(GrpcHealthService):
                 )
                 mapping |= with_small_requests({path: handler})
         return mapping
+
+
+_OWN_HANDLERS: Final = {"Check": Health.Check, "Watch": Health.Watch}
 
 
 def _messages() -> Any:

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
 
 import anyio
 import pytest
@@ -9,9 +10,11 @@ import pytest
 from orbit_net._cluster.state.store import Write
 from orbit_net._tools.cli.actors.state_actors import read_new_state
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
+from orbit_net.actors import Actor
 from orbit_net.cli import main
 from orbit_net.model import Int32Key
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.proto.mvccpb import KeyValue
 from orbit_net.status import Status
 from support.etcd_server import free_ports
 from support.settle import until
@@ -173,3 +176,37 @@ def test_state_put_command_reads_a_json_file_in_any_unicode_encoding(tmp_path, e
 def test_state_put_command_rejects_an_invalid_json_document_with_the_cause(text, cause):
     with pytest.raises(CommandError, match=cause):
         read_new_state(text, "A/a")
+
+
+@dataclass
+class Address:
+    city: str = ""
+    floor: int = 0
+
+
+@dataclass
+class Contact:
+    home: Address = field(default_factory=Address)
+    former: list[Address] = field(default_factory=list)
+    entry: KeyValue | None = None
+
+
+class Customer(Actor[Contact]):
+    async def city(self) -> str:
+        return self.state.home.city
+
+
+@pytest.mark.slow
+async def test_put_warns_of_each_nested_value_that_an_omission_resets(run):
+    rome = {"city": "Rome", "floor": 2}
+    oslo = {"city": "Oslo"}
+    whole = {"home": rome, "former": [rome, oslo], "entry": {"lease": "1"}}
+    partial = {"home": oslo, "former": [oslo, {"city": "Rome"}], "entry": {}}
+    async with single(classes=(Customer,)) as node:
+        for state in (whole, whole | {"former": [oslo, rome]}, whole):
+            await run(node, "state put", "Customer/a", json.dumps({"state": state}))
+            assert "omits" not in run.errors
+        await run(node, "state put", "Customer/a", json.dumps({"state": partial}))
+    assert run.errors.count("omits") == 3
+    for path in ("home.floor", "former[1].floor", "entry.lease"):
+        assert f"omits state.{path}," in run.errors

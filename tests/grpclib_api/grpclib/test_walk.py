@@ -132,3 +132,20 @@ async def test_overrides_of_the_health_services_handlers_are_called():
         async with stub.watch(HealthCheckRequest()) as replies:
             assert (await anext(replies)).status.name == "SERVING"
     assert called == ["Check", "Watch"]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("patches_class", [True, False])
+async def test_patch_of_the_health_check_handles_calls(monkeypatch, patches_class):
+    health = Health()
+    original = health.Check
+    streams = []
+
+    async def check(*arguments):
+        streams.append(arguments[-1])
+        await original(arguments[-1])
+
+    monkeypatch.setattr(Health if patches_class else health, "Check", check)
+    async with ChannelFor([health]) as channel:
+        assert (await HealthStub(channel).check(HealthCheckRequest())).status.name == "SERVING"
+    assert len(streams) == 1

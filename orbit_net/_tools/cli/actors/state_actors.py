@@ -19,6 +19,7 @@ from orbit_net._base.log.escape import printable
 from orbit_net._base.strict_json import read_json, unique_fields
 from orbit_net._cluster.state.ids import id_of, reference_of
 from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
+from orbit_net._tools.cli.actors.state_omissions import lost_fields
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text, readable
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
@@ -225,7 +226,11 @@ def cancel_reminder(
 def _repair(target: str, connection: ConnectionOptions, request: RepairStateRequest, done: str, *, json: bool) -> None:
     async def run() -> tuple[int, list[str]]:
         async with _service(target, connection, request.id) as stub:
+            before = None if request.put is None else await _stored_state(stub, request.id)
             response = await stub.repair_state(request)
+            if before is not None and request.put is not None:
+                lost = lost_fields(before, read_json(request.put.json), await _stored_state(stub, request.id))
+                print_lines(f"orbit-net: warning: the document omits {one}, so it was reset or removed" for one in lost)
             return response.version, response.discarded
 
     version, discarded = anyio.run(run)
@@ -234,6 +239,15 @@ def _repair(target: str, connection: ConnectionOptions, request: RepairStateRequ
     else:
         print(printable(f"{done} of {_name(request.id)}; its record now has version {version}"))
     print_lines(f"orbit-net: discarded {part}, which could not be read" for part in discarded)
+
+
+async def _stored_state(stub: StateServiceStub, actor: str) -> Any:
+    """Return an actor's state, or None if it cannot be read, which must not prevent its repair."""
+    try:
+        response = await stub.get_state(GetStateRequest(id=actor))
+        return read_json(response.json).get("state")
+    except (RpcError, ValueError):
+        return None
 
 
 @asynccontextmanager
