@@ -14,6 +14,7 @@ passes two options to the plugin, ``messages`` and ``out``. With both options, t
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +23,7 @@ from orbit_net.compiler.errors import CompileError, Mistake
 from orbit_net.compiler.frontend.raw import submessages
 from orbit_net.compiler.frontend.tree import Edition
 from orbit_net.compiler.frontend.wire import delimited, number
-from orbit_net.compiler.marker import PLAIN_PACKAGE
+from orbit_net.compiler.marker import PLAIN_PACKAGE, is_generated
 from orbit_net.compiler.output import changed_files, generated_text
 from orbit_net.compiler.parameters import Parameters
 from orbit_net.compiler.sharing import generate_into
@@ -37,6 +38,8 @@ __all__ = ["generate", "main"]
 # The field numbers in this module are those of google/protobuf/compiler/plugin.proto.
 _CAPABILITIES = number(2, 0b11) + number(3, min(Edition)) + number(4, max(Edition))
 """FEATURE_PROTO3_OPTIONAL and FEATURE_SUPPORTS_EDITIONS, and the range of editions."""
+_LIKELY_FOLDERS = ("", "*/", "*/*/")
+"""Where an unknown output folder is sought: as deep as ``src/generated``, without walking a whole project."""
 
 
 def main() -> None:
@@ -92,7 +95,9 @@ def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Par
                 raise CompileError(Mistake("without the option 'messages', only files of proto3 are taken", name))
     if not parameters.out:
         files = generate_into(inputs, parameters, None).files
-        return {name: text for name, text in files.items() if text != PLAIN_PACKAGE}
+        files = {name: text for name, text in files.items() if text != PLAIN_PACKAGE}
+        _warn_of_own_files(files)
+        return files
     out = Path(parameters.out)
     try:
         files = generate_into(inputs, parameters, out).files
@@ -100,3 +105,18 @@ def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Par
         return {name: text for name, text in files.items() if name in changed or generated_text(out / name) == text}
     except OSError as error:
         raise CompileError(f"cannot read out={out}: {error.strerror}") from error
+
+
+def _warn_of_own_files(names: Iterable[str]) -> None:
+    """Name a hand-written file that the output may replace. Its folder is only a guess, so this is no error."""
+    # A name without a package, such as __init__.py, would match in any project.
+    patterns = [folder + name for name in names if "/" in name for folder in _LIKELY_FOLDERS]
+    for pattern in patterns:
+        with suppress(OSError):
+            for path in Path().glob(pattern):
+                text = path.read_text("utf-8", errors="replace")
+                if text.strip() and not is_generated(text):
+                    sys.stderr.write(
+                        f"protoc-gen-orbit_net: warning: {printable(str(path))} is not generated, and is overwritten "
+                        "if it is part of the output; add the option out=DIR, which protects your files\n"
+                    )

@@ -173,3 +173,17 @@ def test_services_without_a_package_are_generated_at_the_top_level() -> None:
     ]
     assert "from . import M\n" in file.content
     assert '"/Svc/Do"' in file.content
+
+
+@pytest.mark.parametrize("folder", [".", "generated", "src/generated"])
+def test_plugin_without_out_warns_only_of_a_hand_written_file(
+    folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    path = Path(folder, "a", "__init__.py")
+    path.parent.mkdir(parents=True)
+    [generated] = (one for one in _generate(_file("M"), parameter="messages").file if one.name == "a/__init__.py")
+    for text, warns in [("", False), (generated.content, False), ("mine = 1", True)]:
+        path.write_text(text, "utf-8")
+        assert not _generate(_file("M"), parameter="messages").error
+        assert (f"{path} is not generated" in capsys.readouterr().err) == warns
