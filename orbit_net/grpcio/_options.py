@@ -86,6 +86,11 @@ def _size(value: int) -> int:
     return INT_MAX if value < 0 else min(value, INT_MAX)
 
 
+def _hard_metadata_limit(soft_limit: int) -> int:
+    """Return the size above which grpcio rejects all metadata. Above ``max_metadata_size``, it rejects only some."""
+    return max(_size(soft_limit * 5 // 4), 16_384)
+
+
 def _seconds(milliseconds: int) -> float:
     return max(milliseconds, 1) / 1000
 
@@ -101,7 +106,7 @@ def _encodings(bits: int) -> tuple[str, ...]:
 NUMERIC_OPTIONS: Final[dict[str, tuple[str, Callable[[int], Any]]]] = {
     "grpc.max_receive_message_length": ("max_receive_message", _size),
     "grpc.max_send_message_length": ("max_send_message", _size),
-    "grpc.max_metadata_size": ("max_header_list", lambda size: max(_size(size), 16_384)),
+    "grpc.max_metadata_size": ("max_header_list", _hard_metadata_limit),
     "grpc.absolute_max_metadata_size": ("max_header_list", lambda size: max(_size(size), 1_024)),
     "grpc.keepalive_time_ms": ("keepalive.time", _period),
     "grpc.keepalive_timeout_ms": ("keepalive.timeout", _seconds),
