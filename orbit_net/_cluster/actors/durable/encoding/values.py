@@ -331,9 +331,7 @@ def _mapping(key: Converter, item: Converter, change: TypeChange | None) -> Conv
             raise Mismatch(str(error)) from None
         if isinstance(value, time) and tag_of(written) is not None:
             raise Mismatch("the time would lose its time zone as a key")
-        if text is value:
-            return text
-        read = read_key(text)
+        read = value if text is value else read_key(text)
         if read != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         # An int for a float is converted on purpose, which decoding its JSON value shows.
