@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
     from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
+    from orbit_net._rpc.client.retry.budget import HedgingStats
     from orbit_net._rpc.http2.metadata import Metadata, MetadataLike, RawMetadata
     from orbit_net._rpc.interceptor import Interceptor
     from orbit_net._rpc.transport.sockets.socket import Peer
@@ -83,6 +84,11 @@ class CallInfo:
     def peer(self) -> Peer | None:
         """The server of the latest attempt; None until the request is sent."""
         return self._call.peer
+
+    @property
+    def hedging(self) -> HedgingStats | None:
+        """Counts of this call's extra (hedged) attempts; None if the call has no hedging policy."""
+        return self._call.hedging
 
     def cancel(self) -> None:
         """Cancel the call if it is still open. The server is notified, and pending operations raise CANCELLED."""

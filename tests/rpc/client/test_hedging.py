@@ -931,3 +931,17 @@ async def test_hedged_call_wakes_its_receiver_on_failure_and_frees_all_attempts_
         fanout.fail(GONE)
     fanout.release()
     assert attempts.let
+
+
+async def test_calls_of_a_stub_have_their_hedging_counters():
+    class Slow(Echo):
+        async def unary(self, request):
+            await anyio.sleep(1.5 * DELAY)
+            return request
+
+    async with virtual_time(), in_memory(Slow(), service_config=hedging()) as (_, _, stub):
+        call = stub.unary(b"")
+        await call
+        assert call.hedging.hedges == 1
+        async with stub.count(b"1", retry=False) as replies:
+            assert replies.hedging is None
