@@ -558,3 +558,15 @@ async def test_cancelled_calls_to_an_unknown_method_do_not_disturb_other_calls()
         replies = [await in_thread(call.result) for call in honest]
         assert replies == [b"%d" % number for number in range(12)]
         assert server.counters.opened == 0, "a connection has ended"
+
+
+@pytest.mark.parametrize(("size", "is_whole"), [(7_800, True), (12_000, False), (16_000, False)])
+async def test_long_error_keeps_its_status_for_a_default_grpcio_client(size, is_whole):
+    class Failing(Echo):
+        async def unary(self, request):
+            current_call().abort(Status.INVALID_ARGUMENT, "x" * size)
+
+    async with our_server(Failing()) as (_, stub):
+        error = await in_thread(failing, stub.unary, b"")
+    assert error.code() is grpc.StatusCode.INVALID_ARGUMENT
+    assert (len(error.details()) == size) == is_whole

@@ -33,6 +33,10 @@ _MAX_ESCAPED: Final = 4
 """The multiple of the client's limit up to which a message is escaped, so that the log can name its exact size."""
 _MAX_MESSAGE: Final = 262_144
 """Characters of a status message for a client without a limit, as with Connect. At worst this many take 0.1 s."""
+_CORE_SOFT_LIMIT: Final = 8_192
+_CORE_HARD_LIMIT: Final = 16_384
+"""The default limits of gRPC's C core, which grpcio uses. It announces the hard limit, but rejects header lists at
+random from the soft limit on. A client that announces another limit has been configured, and gets what it announces."""
 _CONTINUATION: Final = (b"8", b"9", b"A", b"B")
 """First hex digits of UTF-8 continuation bytes."""
 
@@ -75,7 +79,7 @@ def conclude(
     if not stream.writable:
         return None
     # A client resets a stream with oversized trailers and reports a protocol error, which would lose the status.
-    limit = stream.max_header_list
+    limit = _trailer_limit(stream)
     over = ""
     if limit is not None and message and len(message) > _MAX_ESCAPED * limit:
         message, over = message[: _MAX_ESCAPED * limit], "over "
@@ -84,7 +88,9 @@ def conclude(
     fields = [*_status_fields(status, message, details), *extra]
     lost: tuple[str, str] | None = None
     if limit is not None and (size := template.size + list_size(fields)) > limit:
-        fields, names = _fitted(status, message, details is not None, extra, limit - template.size)
+        announced = (stream.max_header_list or limit) - template.size
+        target = announced - 3 * announced // 4
+        fields, names = _fitted(status, message, details is not None, extra, limit - template.size, target)
         lost = " and ".join(names), f"cannot send {over}{size} bytes of headers; the peer accepts {limit}"
         if not fields:
             template = HeaderTemplate([*template.fields, *_status_fields(status)])
@@ -92,10 +98,23 @@ def conclude(
     return lost
 
 
+def _trailer_limit(stream: CallStream) -> int | None:
+    """Return the size of the largest trailers that the client is certain to accept, or None if it has no limit."""
+    limit = stream.max_header_list
+    if limit == _CORE_HARD_LIMIT and stream.headers is not None:
+        user_agent = dict(stream.headers.fields).get(b"user-agent", b"")
+        if b"grpc-c/" in user_agent:
+            return _CORE_SOFT_LIMIT
+    return limit
+
+
 def _fitted(
-    status: Status, message: str | None, detailed: bool, extra: Sequence[Field], room: int
+    status: Status, message: str | None, detailed: bool, extra: Sequence[Field], room: int, target: int
 ) -> tuple[list[Field], list[str]]:
-    """Return fields of at most ``room`` bytes, and what was dropped. No fields if not even the status fits."""
+    """Return fields of at most ``room`` bytes, and what was dropped. No fields if not even the status fits.
+
+    A message that does not fit is cut so that the fields have about ``target`` bytes.
+    """
     lost = ["the status details"] if detailed else []
     for kept in (extra, ()) if extra else ((),):
         if extra and not kept:
@@ -108,7 +127,7 @@ def _fitted(
             name, value = _MESSAGE, encode_message(message)
             free = left - list_size([(name, b"")])
             if free < len(value):
-                value = _cut(value, max(min(free, _MIN_MESSAGE), free - 3 * room // 4))
+                value = _cut(value, max(min(free, _MIN_MESSAGE), free - (room - target)))
                 lost.append("the end of the status message")
             if value:
                 fields.insert(1, (name, value))
