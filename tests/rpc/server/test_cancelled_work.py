@@ -16,12 +16,12 @@ from support.timeouts import HANG
 pytestmark = pytest.mark.anyio
 
 
-async def cancel_when(started, work, rule):
+async def cancel_when(started, work, rule, cleanup_timeout=10 * HANG):
     class Working(Echo):
         async def chat(self, stream):
             await work()
 
-    settings = ServerSettings(cancellation=rule, cleanup_timeout=10 * HANG)
+    settings = ServerSettings(cancellation=rule, cleanup_timeout=cleanup_timeout)
     async with in_memory(Working(), settings=settings) as (server, channel, stub):
         async with stub.chat() as call:
             await call.send_request()
@@ -78,6 +78,17 @@ async def test_anyio_rule_kills_a_subprocess(tmp_path):
     await cancel_when(
         (tmp_path / "started").exists, lambda: anyio.run_process([sys.executable, "-c", program], cwd=tmp_path), "anyio"
     )
+    assert not (tmp_path / "ended").exists()
+
+
+@pytest.mark.slow
+async def test_default_rule_kills_a_subprocess_at_the_cleanup_timeout(tmp_path):
+    program = f"import time; open('started', 'w').close(); time.sleep({HANG}); open('ended', 'w').close()"
+
+    async def work():
+        await anyio.run_process([sys.executable, "-c", program], cwd=tmp_path)
+
+    await cancel_when((tmp_path / "started").exists, work, "once", cleanup_timeout=0.05)
     assert not (tmp_path / "ended").exists()
 
 
