@@ -3,17 +3,29 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.aio.steps import in_steps as in_steps  # its former import path, which must keep working
+from orbit_net._rpc.call_variables import handled_call
+from orbit_net._rpc.call_variables import inherited_deadline as inherited_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_deadline", default=None)
-"""The deadline of the call being handled, in the event loop's time (``anyio.current_time()``), or None."""
+INHERITED: Final = (
+    "the deadline was inherited from a server call; to outlast that, make this call in orbit_net.client.detached()"
+)
+"""The end of the message of an error that an inherited deadline has caused."""
+
+
+def binding_deadline() -> float | None:
+    """Return the inherited deadline for a call with a timeout of its own: None once the server call has succeeded.
+
+    A call without a timeout always takes :data:`inherited_deadline`, because nothing else would end it.
+    """
+    call = handled_call.get()
+    return None if call is not None and call._has_succeeded else inherited_deadline.get()  # noqa: SLF001
 
 
 @contextmanager

@@ -25,6 +25,7 @@ PATCHES = {
 
 EXCEPTION_TEXTS = {
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
+    "_rpc/server/blocking.py": "recognises the errors of asyncio, trio, anyio and sniffio for a missing event loop",
 }
 """Decisions that depend on the wording of another library's exception. Each needs a probe of that wording."""
 

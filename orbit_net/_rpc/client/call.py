@@ -696,7 +696,10 @@ class ClientStream(Hooked, Generic[Request, Reply]):
             unpack = _unpack if isinstance(details, bytes) else None
             # In no local variable, which would form a reference cycle with the traceback.
             raise with_http_head(
-                RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack), stream
+                self._call.explained(
+                    RpcError(outcome.status, outcome.message, details, trailing_metadata=trailers, unpack=unpack)
+                ),
+                stream,
             )
 
     def _ending(self) -> tuple[Status, str | None]:

@@ -35,7 +35,7 @@ from orbit_net._rpc.client.retry.budget import ChannelRetries
 from orbit_net._rpc.client.settings import ChannelSettings
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
-from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.deadline import binding_deadline, inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net._rpc.interceptor import CallHooks, check_interceptors
 from orbit_net._rpc.transport.security.tls import TlsConfig, tls_for
@@ -537,7 +537,8 @@ class Channel(compat.CallMaker, Openable):
         """Create a call, to be used with ``async with``.
 
         Its deadline is the earliest of ``timeout``, ``deadline``, the service config's timeout, and the deadline of the
-        server call that this task is handling (unless :func:`~orbit_net.client.detached`).
+        server call that this task is handling (unless :func:`~orbit_net.client.detached`). Once that server call has
+        succeeded, its deadline applies only if there is no other.
 
         Args:
             name: The method path, ``/package.Service/Method``.
@@ -557,7 +558,7 @@ class Channel(compat.CallMaker, Openable):
         Raises:
             LocalProtocolError: The path, the metadata or the compression is invalid.
         """
-        effective = inherited_deadline.get()
+        effective = None
         if timeout is not None or deadline is not None:
             try:
                 effective = earliest(self.timers.now(), effective, timeout, deadline)
@@ -572,6 +573,9 @@ class Channel(compat.CallMaker, Openable):
         if method.timeout is not None:
             self._owner.check_home()
             effective = earliest(self.timers.now(), effective, method.timeout)
+        inherited = inherited_deadline.get()
+        if inherited is not None and (effective is None or (inherited < effective and binding_deadline() is not None)):
+            effective = inherited
         if self.tally is not None:
             watcher = self.tally.watch(watcher)
         call = Call(
@@ -586,6 +590,8 @@ class Channel(compat.CallMaker, Openable):
             watcher=watcher,
             hash_key=None if hash_key is None else _as_key(hash_key),
         )
+        if inherited is not None:
+            call.inherited_deadline = inherited
         return ClientStream(context, method, call, cardinality, request_type, reply_type)
 
     def start_soon(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:

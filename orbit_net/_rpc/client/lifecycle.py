@@ -81,11 +81,13 @@ from orbit_net._rpc.client.retry.attempt_timeout import (
     AttemptTimeout,
     error_by,
     final_status,
+    is_reached,
     status_by,
 )
 from orbit_net._rpc.client.retry.budget import ReplayBuffer
 from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
 from orbit_net._rpc.client.transport import NO_SOURCE
+from orbit_net._rpc.deadline import INHERITED
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.overload.shedding import SHED
 from orbit_net._rpc.transport.stream import Failure
@@ -108,7 +110,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.sockets.socket import Peer
     from orbit_net._rpc.transport.timers import Timer, Timers
-    from orbit_net.errors import OrbitError
+    from orbit_net.errors import OrbitError, RpcError
 
 
 class CallState(IntEnum):
@@ -192,6 +194,7 @@ class Call:
     peer: Peer | None = None
     failure: Failure | None = None
     hedging: HedgingStats | None = None
+    inherited_deadline: float | None = None
     recorder: CallRecorder | None = None
     tried: Sequence[ClientConnection] = ()
     """Connections of concurrent attempts: always empty, since retries do not overlap."""
@@ -721,7 +724,17 @@ class Call:
             return self._cause
         if self._size_setting is not None and failure.status is Status.RESOURCE_EXHAUSTED:
             failure = replace(failure, message=_SIZE_SETTINGS.sub(self._size_setting, failure.message))
-        return with_http_head(error_by(failure, self._cause, self._attempt_deadline), self.stream)
+        return with_http_head(self.explained(error_by(failure, self._cause, self._attempt_deadline)), self.stream)
+
+    def explained(self, error: RpcError) -> RpcError:
+        """Return ``error``. If the inherited deadline has caused it, add that to its message."""
+        deadline = self.inherited_deadline
+        if deadline is None or deadline != self.deadline or error.status is not Status.DEADLINE_EXCEEDED:
+            return error
+        if is_reached(deadline):
+            error.message = f"{error.message or DEADLINE_MESSAGE}; {INHERITED}"
+            error.args = error.status, error.message, error.details
+        return error
 
     def deliver(self, outcome: Outcome | None = None) -> None:
         """Record that the application has seen the call's end: the server's ``outcome``, or else ``failure``."""

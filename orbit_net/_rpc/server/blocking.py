@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Generator, Iterable, Iterator
 from functools import partial
@@ -27,11 +28,15 @@ Owner = TypeVar("Owner")
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
 
+_log: Final = logging.getLogger("orbit_net.server")
+
 _ASYNC_TYPE: Final = re.compile(r"\b(Awaitable|Coroutine|Async(Iter|Gen))|\b(Future|Task)\[|asyncio\.").search
 """Return annotations of async results. A bare ``Task`` is more likely a message."""
 _BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search
 _NO_LOOP: Final = re.compile(r"no (running|current) event loop|async(hronous)? (context|event loop)").search
 """The errors of asyncio, trio, anyio and sniffio for a call outside their event loop."""
+_LOOP_IN_USE: Final = re.compile(r"event loop is already running").search
+"""The error of asyncio for ``run_until_complete`` inside its event loop."""
 
 
 @overload
@@ -82,56 +87,90 @@ def _blocks(method: Any, *, streams_responses: bool) -> bool:
 class PlainMethod:
     """The handler of a method that may block, or may return an awaitable or an async iterator.
 
-    Either result is handled wherever the method ran. If it is not the expected one, later calls switch over.
-    An unmarked method that fails in a thread for lack of an event loop is called again on the loop, unless it has
-    succeeded in a thread before. That is how ``return loop.run_in_executor(...)`` keeps working.
+    Either result is handled wherever the method ran. Its definition gives only a guess of where it belongs. The first
+    of these events decides that, for all later calls:
+
+    - It is marked as :func:`blocking`, or it returns a plain result in a thread: it runs in a thread.
+    - It looks like async code, and returns an async result: it runs on the loop.
+    - It fails in a thread for lack of an event loop: it runs on the loop. The failed call is repeated there, with a
+      warning. That is how ``return loop.run_in_executor(...)`` keeps working.
+
+    Until then, the guess follows the latest result.
     """
 
-    __slots__ = ("_blocks", "_client_streaming", "_guessed", "_method", "_server_streaming")
+    __slots__ = ("_blocks", "_client_streaming", "_is_decided", "_looks_async", "_method", "_server_streaming")
 
     def __init__(self, method: Callable[[Any], Any], cardinality: Cardinality) -> None:
         self._method = method
         self._client_streaming, self._server_streaming = cardinality.value
         self._blocks = _blocks(method, streams_responses=self._server_streaming)
-        self._guessed = not getattr(method, "__orbit_blocking__", False)
+        self._looks_async = not self._blocks
+        self._is_decided: bool = getattr(method, "__orbit_blocking__", False)
 
     async def handle(self, stream: ServerStream[Any, Any]) -> None:
         """Call the method and send its responses."""
         # A single request is awaited here, so that a slow client holds no thread.
         argument = stream if self._client_streaming else await stream.recv_message()
-        result: Any = _NEEDS_LOOP
+        result: Any = _NOT_CALLED
         if self._blocks:
             thread = HandlerThread(stream)
             result = await thread.run(partial(self._call, thread, stream, argument))
-        if result is _NEEDS_LOOP:
+        if result is _NOT_CALLED:
             result = self._method(argument)
+        elif result is _NEEDS_LOOP:
+            result = self._repeat(stream, argument)
+        if not self._is_decided:
+            self._blocks = not _is_async(result)
+            self._is_decided = self._looks_async and not self._blocks
         if not self._server_streaming:
-            self._blocks = not isawaitable(result)
-            await stream.send_message(result if self._blocks else await result)
+            await stream.send_message(await result if isawaitable(result) else result)
         elif result is _SENT:
             return
         elif hasattr(result, "__aiter__"):
-            self._blocks = False
             await send_all(stream, result)
         elif isawaitable(result):
-            self._blocks = False
             await (result if self._client_streaming else send_result(stream, result))
         elif isinstance(result, Iterator):
-            self._blocks = True
             thread = HandlerThread(stream)
             await thread.run(partial(_send_each, thread, stream, result))
         else:
             raise _not_a_stream(stream)
 
+    def _decide(self, *, blocks: bool) -> None:
+        if not self._is_decided:
+            self._is_decided = True
+            self._blocks = blocks
+
+    def _repeat(self, stream: ServerStream[Any, Any], argument: object) -> object:
+        """Call the method on the event loop, after it has failed in a thread."""
+        _log.warning(
+            "the handler of %s needs an event loop and failed in a thread, so it runs twice for this call, and on the "
+            "event loop from now on; make it 'async def', or mark it @blocking to keep it in a thread",
+            stream.method,
+        )
+        try:
+            return self._method(argument)
+        except RuntimeError as error:
+            if _NO_LOOP(str(error)) or _LOOP_IN_USE(str(error)):
+                self._blocks = True  # this loop is of no use to it, and its other calls may block
+            raise
+
     def _call(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
+        if self._is_decided and not self._blocks:  # decided while this call waited for its thread
+            return _NOT_CALLED
         try:
             result = self._method(argument)
         except RuntimeError as error:
-            if self._guessed and _NO_LOOP(str(error)):
-                return _NEEDS_LOOP
-            raise
-        if not isawaitable(result):
-            self._guessed = False
+            if not _NO_LOOP(str(error)):
+                raise
+            # Only blocking code can read requests here, and a second run would miss them.
+            has_read = self._client_streaming and stream._received > 0  # noqa: SLF001
+            self._decide(blocks=has_read)
+            if self._blocks or has_read:
+                raise
+            return _NEEDS_LOOP
+        if not self._is_decided and not _is_async(result):
+            self._decide(blocks=True)
         if self._server_streaming and _is_responses(result):
             _send_each(thread, stream, result)
             return _SENT
@@ -140,13 +179,16 @@ class PlainMethod:
 
 _SENT: Final = object()
 _NEEDS_LOOP: Final = object()
+_NOT_CALLED: Final = object()
+
+
+def _is_async(result: object) -> bool:
+    return isawaitable(result) or hasattr(result, "__aiter__")
 
 
 def _is_responses(result: object) -> bool:
     """Return whether ``result`` is a blocking iterable of messages. Futures and call streams are iterable too."""
-    return isinstance(result, Iterable) and not (
-        isinstance(result, str | bytes) or hasattr(result, "__aiter__") or isawaitable(result)
-    )
+    return isinstance(result, Iterable) and not (isinstance(result, str | bytes) or _is_async(result))
 
 
 def _send_each(thread: HandlerThread, stream: ServerStream[Any, Any], replies: Iterable[Any]) -> None:

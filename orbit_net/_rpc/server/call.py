@@ -19,10 +19,10 @@ from grpclib.metadata import Deadline
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
+from orbit_net._rpc.call_variables import handled_call, inherited_deadline
 from orbit_net._rpc.codec.codec import decode_failure, steps_of
 from orbit_net._rpc.codec.generators.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL
-from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.http2.compression import Inflater, decompress_if_small
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.http2.metadata import RawMetadata
@@ -34,7 +34,7 @@ from orbit_net._rpc.server.response import (
     conclude,
     http_template,
 )
-from orbit_net._rpc.server.runner import HandlerRunner, current, run_call, run_handler
+from orbit_net._rpc.server.runner import HandlerRunner, run_call, run_handler
 from orbit_net._rpc.transport.connection import Connection
 from orbit_net.errors import CodecError, LocalProtocolError
 from orbit_net.status import Status
@@ -65,10 +65,10 @@ Reply = TypeVar("Reply")
 
 def current_call() -> ServerStream[Any, Any]:
     """Return the call that this task or thread handles; raises :class:`LocalProtocolError` outside a handler."""
-    try:
-        return current.get()
-    except LookupError:
-        raise LocalProtocolError("current_call() was called outside a handler") from None
+    call: ServerStream[Any, Any] | None = handled_call.get()
+    if call is None:
+        raise LocalProtocolError("current_call() was called outside a handler")
+    return call
 
 
 def end_last(call: ServerStream[Any, Any], end: Callable[[], None]) -> None:
@@ -402,6 +402,8 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         except anyio.get_cancelled_exc_class():
             self._unfinished = data
             raise
+        if self._trailers_sent:  # a hook may have denied the call
+            await self._stop_if_failed()
         return message
 
     def _unreadable(self, status: Status, message: str) -> GRPCError:
@@ -518,6 +520,12 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
                 self._report.end(*(self._status or self._final_status()))
             elif self._arrival is not None:  # the handler never started
                 _reports().emit_rejected(self._arrival, self._head, self._stream, *self._final_status())
+
+    async def _stop_if_failed(self) -> None:
+        """Raise the call's status if it has ended with an error, so that its handler does not act on it."""
+        if self._finished and not self._has_succeeded:
+            await anyio.lowlevel.checkpoint()  # deliver a pending cancellation instead of an error
+            raise GRPCError(*self._final_status())
 
     def _final_status(self) -> tuple[Status, str | None]:
         """Return the status that was sent, or else the reason why none could be."""

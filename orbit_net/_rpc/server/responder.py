@@ -443,6 +443,14 @@ class Responder(Hooked, Generic[Reply]):
             _log.error(text, self.method)
             await self._finish_with_status(Status.UNKNOWN, HIDDEN)
             return
+        if not self._sent and not self._runner.handled:
+            # Not an error: an empty stream is a valid response, for example from a cache.
+            _log.log(
+                self._context.skipped_handlers.level(self._context.timers.now()),
+                "an interceptor of %s returned without a response, so the client gets an empty stream; "
+                "it must 'await next(call)', or 'await call.send_trailing_metadata()' if that is intended",
+                self.method,
+            )
         extra = self._trailing
         if self._hooks.sees_metadata:
             extra = [*extra, *await self._dispatch_trailers(None, _OK, None, None)]
@@ -523,6 +531,11 @@ class Responder(Hooked, Generic[Reply]):
     def _finished(self) -> bool:
         """Whether a status can no longer be sent: the trailers are out, or the stream has failed."""
         return self._trailers_sent or self._stream.failure is not None
+
+    @property
+    def _has_succeeded(self) -> bool:
+        """Whether the status OK was sent."""
+        return self._status is not None and self._status[0] is _OK
 
     def _log_late(self, error: BaseException) -> None:
         """Log a handler's exception after the end of its call, unless it is a cancellation or reports that end."""

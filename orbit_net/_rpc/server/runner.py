@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import logging
 import operator
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from functools import partial
 from inspect import isawaitable
 from math import inf
@@ -20,8 +20,8 @@ from orbit_net._base.aio.steps import Steps
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import BUDGET
+from orbit_net._rpc.call_variables import adopt, handled_call, inherited_deadline
 from orbit_net._rpc.cancellation import Cancellation
-from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.work import Work
 from orbit_net._rpc.transport.fair_queue import size_of
@@ -41,8 +41,6 @@ _log: Final = logging.getLogger("orbit_net.server")
 
 _SMALL_REQUEST: Final = 4_096
 """Bytes that are decoded in a millisecond or two, whatever they hold."""
-
-current: Final[ContextVar[Call]] = ContextVar("orbit_net_call")
 
 
 class HandlerRunner:
@@ -98,6 +96,8 @@ class HandlerRunner:
             raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
         if is_shed:
             raise call._shed_error()
+        if call._trailers_sent:
+            await call._stop_if_failed()
         if work is not None:
             work.restart()
 
@@ -157,7 +157,9 @@ async def run_call(call: Call) -> None:
 
     Re-raises KeyboardInterrupt, SystemExit and any cancellation, which may come from the event loop's shutdown.
     """
-    current.set(call)
+    if handled_call.get() is not None:  # the server was opened in a handler, or an ASGI server has reused a context
+        adopt(None)
+    handled_call.set(call)
     if call._deadline is not None:
         if _has_expired(call):
             call.expire()
@@ -204,6 +206,8 @@ async def run_handler(call: Call) -> None:
         call._variables = copy_context()
     if call._context.chain is not None and _has_expired(call):
         raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
+    if call._trailers_sent or call.cancelled:
+        await call._stop_if_failed()
     await func(call)
     # The call keeps its deadline and its place in a concurrency limit until a large last message is mostly sent.
     if call._senders is not None:
@@ -224,6 +228,8 @@ async def run_routed(call: Call) -> bool:
     call._handler, call._request_type, call._reply_type = handler, handler.request_type, handler.reply_type
     if (call._client_streaming or call._server_streaming) and call._context.settings.response_headers == "at-once":
         await call._open_response("the handler was called")
+    if call._trailers_sent or call.cancelled:
+        await call._stop_if_failed()
     await handler.func(call)
     return True
 

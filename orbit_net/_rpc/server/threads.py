@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.call_variables import handled_call, inherited_deadline
 from orbit_net._rpc.overload.thread_queue import ThreadTicket
 from orbit_net.errors import LocalProtocolError
 from orbit_net.status import Status
@@ -177,6 +177,10 @@ class HandlerThread:
     def _work(self) -> None:
         function, self._job = self._job, None
         if function is None:
+            return
+        call = handled_call.get()
+        if call is not None and call._trailers_sent and not call._has_succeeded:  # noqa: SLF001 - denied while queued
+            self._enqueue(None, (None, _ended()), None)
             return
         self.ident = threading.get_ident()
         # The copied context describes the event loop, which does not run here and has a clock of its own.

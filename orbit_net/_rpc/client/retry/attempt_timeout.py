@@ -29,10 +29,15 @@ _CLOCK_SLACK: Final = 0.1
 """Seconds by which a server that enforces a deadline may be ahead of our own timer."""
 
 
+def is_reached(deadline: float) -> bool:
+    """Return whether ``deadline`` may have expired, here or at the server."""
+    return deadline <= anyio.current_time() + _CLOCK_SLACK
+
+
 def status_by(failure: Failure, deadline: float | None) -> Status:
     """Return the status for ``failure``. RST_STREAM(CANCEL) at the ``deadline`` counts as DEADLINE_EXCEEDED."""
     # The server enforces the same deadline through grpc-timeout, and its timer may fire slightly before ours.
-    if failure.error_code != ErrorCodes.CANCEL or deadline is None or deadline > anyio.current_time() + _CLOCK_SLACK:
+    if failure.error_code != ErrorCodes.CANCEL or deadline is None or not is_reached(deadline):
         return failure.status
     return Status.DEADLINE_EXCEEDED
 
