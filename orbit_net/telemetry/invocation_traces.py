@@ -9,6 +9,7 @@ from opentelemetry.context import attach, detach, get_current
 from opentelemetry.trace import SpanKind, StatusCode, get_current_span, set_span_in_context
 
 from orbit_net.observe import (
+    ActorActivated,
     InvocationEnded,
     InvocationRerouted,
     InvocationRetried,
@@ -51,6 +52,7 @@ class InvocationTraces:
             observe(self._retried, InvocationRetried),
             observe(self._rerouted, InvocationRerouted),
             observe(self._ended, InvocationEnded),
+            observe(self._activated, ActorActivated),
             observe(self._search_started, LookupStarted),
             observe(self._search_ended, LookupEnded),
             observe(self._saved, SaveEnded),
@@ -66,6 +68,10 @@ class InvocationTraces:
             self._searches.popitem()[1][0].end()
 
     # --- invocations -------------------------------------------------------------------------------
+
+    def _activated(self, event: ActorActivated) -> None:
+        """Leave the first caller's trace: the actor's task also loads state for others, and runs ``on_deactivate``."""
+        attach(self._read(()))
 
     def _started(self, event: InvocationStarted) -> None:
         if event.side == "server":

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import anyio
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.deadline import detached
+from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import MAX_CALLERS
 
@@ -110,10 +110,10 @@ def comes_back(reference: AddressableReference) -> str:
 
 @contextmanager
 def free() -> Iterator[None]:
-    """Start tasks in this block without the current call chain and deadline, so that they outlive the call."""
+    """Start tasks in this block without the current call chain and server call, because they outlive both."""
     token = calling.set(None)
     try:
-        with detached():
+        with outside_call():
             yield
     finally:
         calling.reset(token)

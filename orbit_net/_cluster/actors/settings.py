@@ -53,7 +53,8 @@ class ActorSettings:
         max_turn: A method or ``on_activate`` that runs longer than this is cancelled, and its caller gets
             ``InvocationFailed``. None sets no limit.
         inherit_context: An actor keeps the context variables of the task that activates it, also for later callers.
-            If false, it gets those with which the node was opened.
+            But ``current_identity()`` and ``current_call()`` are those of each turn's own caller. If false, an actor
+            gets the variables with which the node was opened, and those two functions raise.
     """
 
     idle: Seconds = seconds(300.0)

@@ -24,6 +24,7 @@ from orbit_net._cluster.actors.hosting.mailbox import OVERLOADED, Mailbox
 from orbit_net._cluster.actors.hosting.runner import INTERRUPTED
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
+from orbit_net._rpc.call_variables import adopt
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.hosting.quarantine import Quarantine
     from orbit_net._cluster.actors.hosting.runner import Runner
     from orbit_net._cluster.actors.settings import ActorSettings
+    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net._rpc.overload.start_queue import Ticket
     from orbit_net._rpc.overload.work import Work
     from orbit_net.directory import ActorClaim
@@ -79,12 +81,16 @@ class Activation:
 
     Each turn of a ``@reentrant`` method has a task of its own. Deactivation waits for them, and they count as queued.
 
+    A turn runs with the ``call_variables`` of its ``reply_to``, and both hooks with those of the first turn. They are
+    not taken from the task that delivers the turn: after a lookup or a retry, that may be another caller's.
+
     A :class:`Runner`, made by ``new_runner``, calls the methods and saves what they change.
     """
 
     __slots__ = (
         "_actor",
         "_admission",
+        "_call_variables",
         "_cancel_result",
         "_current",
         "_group",
@@ -141,6 +147,8 @@ class Activation:
         self._interleaved: dict[anyio.CancelScope, InvocationFailure | None] = {}
         """The scope of each re-entrant turn, and its result if it was cancelled."""
         self._actor: Any = None
+        self._call_variables: CallVariables = None
+        """Those that the actor's task has now."""
         self._reported = False
         self._runner = new_runner(self)
 
@@ -270,7 +278,9 @@ class Activation:
             with self._life:
                 if await self._activate():
                     self._emit_lifecycle(begins=True)
+                    of_hooks = self._call_variables if hasattr(self._actor, "on_deactivate") else None
                     await self._serve()
+                    self._adopt(of_hooks)
                     if hasattr(self._actor, "on_deactivate"):
                         await self._admission.wait_for_hook("on_deactivate", self.clock())
                     deactivate = partial(self._run_hook, "on_deactivate", self._deactivate)
@@ -286,6 +296,16 @@ class Activation:
             del self._runner, self._actor  # both refer to this object
             if self._reported:
                 self._emit_lifecycle(begins=False)
+
+    def _adopt(self, variables: CallVariables) -> None:
+        """Make the actor's task work for a server call, or for none."""
+        if self._settings.inherit_context:
+            self._call_variables = variables
+            adopt(variables)
+
+    def _adopt_first_turn(self) -> None:
+        if self.mailbox.turns:
+            self._adopt(getattr(self.mailbox.turns[0].reply_to, "call_variables", None))
 
     def _emit_lifecycle(self, *, begins: bool) -> None:
         """Report the activation or deactivation to observers."""
@@ -305,6 +325,7 @@ class Activation:
         """Create the instance and run ``on_activate``; return whether ``on_deactivate`` has to follow."""
         if self.is_lost() or not self._has_valid_turn():
             return False
+        self._adopt_first_turn()
         if (unavailable := await self._runner.load()) is not None:
             self._fail_queued(unavailable)
             return False
@@ -317,6 +338,7 @@ class Activation:
         if self._admission.is_backed_off("on_activate", self.clock()):
             self._fail_queued(BACKED_OFF)
             return False
+        self._adopt_first_turn()  # the earlier one may have expired
         return not self.is_lost() and await self._run_hook("on_activate", self._create)
 
     async def _create(self) -> bool:
@@ -451,6 +473,9 @@ class Activation:
     async def _run_turn(self, turn: Turn, now: float) -> None:
         runner, admission = self._runner, self._admission
         ticket = None
+        variables = getattr(turn.reply_to, "call_variables", None)
+        if variables is not self._call_variables:
+            self._adopt(variables)
         if (loading := runner.prepare(turn)) is not None:
             if not await self._prepare(turn, loading):
                 return
@@ -610,6 +635,8 @@ class Activation:
         admission = self._admission
         method = turn.invocation.method
         limit = self._settings.max_turn
+        if self._settings.inherit_context:
+            adopt(getattr(turn.reply_to, "call_variables", None))
         report = _report(turn)
         work = ticket = None
         working_task.set(anyio.get_current_task().id)

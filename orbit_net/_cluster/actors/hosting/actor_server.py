@@ -7,7 +7,7 @@ from collections import OrderedDict, deque
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 import anyio
 import anyio.lowlevel
@@ -29,6 +29,7 @@ from orbit_net._cluster.actors.hosting.runner import PlainRunner
 from orbit_net._cluster.actors.links.inbound_request import Received
 from orbit_net._cluster.actors.reply_to import LOST
 from orbit_net._cluster.actors.settings import ActorSettings
+from orbit_net._rpc.call_variables import adopt, capture, handled_call
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import Failure
 
@@ -109,6 +110,17 @@ _PART: Final = 2_048
 """Activations that the idle sweep examines per event loop iteration, which takes about 0.1 ms."""
 _LEAVING: Final = 128
 """The cost of one deactivation in those units, so that there are 16 per iteration."""
+
+
+class _WithCallVariables:
+    """An application's own ``ReplyTo``, with the variables of the server call in which it was submitted."""
+
+    def __init__(self, reply_to: ReplyTo) -> None:
+        self._reply_to = reply_to
+        self.call_variables = capture()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reply_to, name)
 
 
 class LocalActors:
@@ -408,6 +420,8 @@ class ActorServer(Openable):
                 reason = f"the mailbox of {reference} is full ({activation.size} invocations, actors.max_mailbox)"
                 _refuse(invocation, reply_to, Failure(reason, full=True))
                 return
+        if not hasattr(reply_to, "call_variables") and handled_call.get() is not None:
+            reply_to = cast("ReplyTo", _WithCallVariables(reply_to))
         activation.add(Turn(invocation, reply_to, None, False, activation.clock()))
 
     def _activate(
@@ -448,6 +462,7 @@ class ActorServer(Openable):
             del self._activations[activation.reference]
             if not self._activations:
                 self._emptied.set()
+        adopt(None)
         # Only after the release, so that this or another node can activate the actor again.
         for turn in activation.late:
             self._redeliver(turn.invocation, turn.reply_to)

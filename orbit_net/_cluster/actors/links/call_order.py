@@ -195,6 +195,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.links.link import NodeLink
     from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net._rpc.transport.timers import Timer, Timers
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, Content, Invocation, InvocationReason, NodeId, Target
@@ -397,6 +398,8 @@ class Place:
     """Sends the invocation. It is None unless the invocation is waiting and ready to be sent."""
     error: OrbitError | None = None
     """The failure of a lookup that it was waiting for."""
+    call_variables: CallVariables = None
+    """Those of the invocation's caller. The task of another invocation may send it."""
     _wakeup: anyio.Event | None = None
 
     def enter(self, line: Line) -> None:

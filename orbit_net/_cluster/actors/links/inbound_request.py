@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.links.memory_quota import Allowance
     from orbit_net._cluster.actors.links.session import Session
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net.model import Content, NodeId
 
 
@@ -31,6 +32,7 @@ class Received:
         "_withdrawn",
         "allowance",
         "attempts",
+        "call_variables",
         "client",
         "keeper",
         "lease",
@@ -48,6 +50,7 @@ class Received:
         self.source: NodeId | None = None
         self.attempts = attempts
         self.allowance: Allowance | None = None
+        self.call_variables: CallVariables = None
         self.client: str | None = None
         self.keeper: Keeper | None = None
         self.until = inf

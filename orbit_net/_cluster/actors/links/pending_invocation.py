@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.links.call_order import Place, Route
     from orbit_net._cluster.actors.reply_to import ReplyTo
+    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net.errors import OrbitError
     from orbit_net.model import Content, Message, NodeId
     from orbit_net.net import Timer
@@ -205,7 +206,9 @@ class LocalInvocation(AwaitedInvocation):
     ``has_returned`` records that it would have returned to its place, if it has none yet.
     """
 
-    __slots__ = ("has_returned", "invocation", "route")
+    __slots__ = ("call_variables", "has_returned", "invocation", "route")
+
+    call_variables: CallVariables
 
     def __init__(
         self, invocation: Invocation, route: Route, event: Wakeup, until: float, caller: WaitChain | None

@@ -18,6 +18,7 @@ from orbit_net._cluster.actors.links.wire_message import WireMessage, opened, wr
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_claim
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
+from orbit_net._rpc.call_variables import capture
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import Failure, Invocation, InvocationFailure, InvocationReason, InvocationValue, Unicast
 
@@ -223,6 +224,7 @@ class Session:
         self._stream: ServerStream[Any, Any] = stream
         self._writer: Callable[[WireMessage], Any] = writer_for(stream)
         self._receive = receive
+        self._call_variables = capture()
         self._peer = StreamPeer(stream, gate, budget, routes=routes)
         self._limit = limit
         self._max_message = max_message
@@ -330,6 +332,7 @@ class Session:
         if wire.timeout_ms > 0:
             received.until = self._now() + wire.timeout_ms / 1_000
         received.lease = wire.lease
+        received.call_variables = self._call_variables
         # A peer may reuse a message ID. Track both requests, so that both are released when the stream ends.
         number = received.message_id
         self._asked[received if number in self._asked else number] = received

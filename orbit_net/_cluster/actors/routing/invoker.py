@@ -34,7 +34,8 @@ from orbit_net._cluster.actors.reply_to import (
     UNDRAINED,
 )
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
-from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.call_variables import capture, handled_call
+from orbit_net._rpc.deadline import INHERITED, binding_deadline, inherited_deadline
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.start_queue import Lane
 from orbit_net.errors import (
@@ -153,7 +154,10 @@ class Invoker:
             raise refusal
         now = timers.now()
         until = now + (self.settings.timeout if timeout is None else timeout)
-        if (inherited := inherited_deadline.get()) is not None:
+        # Hot path: outside a handler, these two lines call no function.
+        variables = None if handled_call.get() is None else capture()
+        inherited = None if inherited_deadline.get() is None else binding_deadline()
+        if inherited is not None:
             until = min(until, inherited)
         caller, wait = calling.get(), None
         if caller is not None:
@@ -170,6 +174,7 @@ class Invoker:
             else:
                 # Most local calls end here, without ever needing a line: see "Calls without a line" in call_order.
                 alone = self._alone[reference] = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
+                alone.call_variables = variables
                 alone.timer = timers.add(until, alone)
                 try:
                     self._here(invocation, alone, True)
@@ -185,7 +190,12 @@ class Invoker:
                     timers.cancel(alone.timer)
                     return result.value
                 place = self._place_of(alone)
+            place.call_variables = variables
             return await self._deliver(place, invocation, until, idempotent, via, caller, now)
+        except OrbitTimeout as error:
+            if until == inherited and type(error) is OrbitTimeout:
+                error.args = (f"{error}; {INHERITED}",)
+            raise
         finally:
             if kept is None and place is not None:
                 place.leave()
@@ -484,6 +494,7 @@ class Invoker:
         if link is None:
             timers = self._links.timers
             pending = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
+            pending.call_variables = place.call_variables
             pending.timer = timers.add(until, pending)
             pending.place = place
             place.pending = pending
