@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._rpc.server.call import ServerStream
+    from orbit_net._rpc.transport.security.tls import Pem
 
     Pairs = Iterable[tuple[bytes, bytes]]
     Materials = tuple[TlsMaterial, ...]
@@ -66,6 +67,14 @@ class _Tls(Credentials):
 
     def _fingerprint(self) -> object:
         return super()._fingerprint(), self._materials
+
+    def _certificates(self) -> list[Pem | None]:
+        return [each.certificate for each in self._materials]
+
+    def _unused_ca(self) -> str | None:
+        if self._current.ca is not None and self.config.client_verification == "none":
+            return "set require_client_auth=True, or omit root_certificates"
+        return None
 
     def _build(self) -> ssl.SSLContext:
         default = super()._build()

@@ -22,8 +22,8 @@ in_memory = {"certificate": site.server.chain, "private_key": site.server.key_pe
 PAIRS = [
     (site.for_server(), TlsConfig()),
     (site.for_mtls(), site.with_certificate()),
-    (site.for_server(provider=provider), TlsConfig(provider=provider, poll_interval=0)),
-    (TlsConfig(**in_memory), TlsConfig(**in_memory)),
+    (site.for_server(provider=provider, client_verification="none"), TlsConfig(provider=provider, poll_interval=0)),
+    (TlsConfig(**in_memory, client_verification="none"), TlsConfig(**in_memory)),
 ]
 
 LARGE = rows(20_000)

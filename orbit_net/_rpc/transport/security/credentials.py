@@ -6,11 +6,12 @@ import errno
 import logging
 import os
 import ssl
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from threading import Lock
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 import anyio
 from anyio.streams.tls import TLSAttribute
@@ -25,8 +26,9 @@ from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import instance
 from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
-from orbit_net._rpc.transport.security.tls import TlsConfig, TlsMaterial, file_of, host_of
+from orbit_net._rpc.transport.security.tls import TlsConfig, TlsMaterial, Unstated, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
+from orbit_net._rpc.transport.security.x509 import validity_of
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -53,6 +55,8 @@ Seen = dict[object, os.stat_result]
 """The status of each file when it was read."""
 _LOAD_TIMEOUT: Final = 60.0
 """Seconds that a thread waits for another that is loading the same credentials."""
+_CLOCK_SKEW: Final = timedelta(minutes=1)
+"""How far in the future a new certificate may start: its issuer's clock may be ahead of ours."""
 
 
 def signature(config: TlsConfig) -> Signature:
@@ -102,12 +106,9 @@ def _load_pair(context: ssl.SSLContext, config: TlsConfig, seen: Seen | None) ->
     if b"PRIVATE KEY-----" not in _narrow(secret):
         raise ConfigurationError(f"the private key {_name(key)} holds no PEM key")
 
-    def no_password() -> NoReturn:  # without this, OpenSSL asks on the terminal
-        raise ConfigurationError(f"the private key {_name(key)} is encrypted, and no password is given")
-
     try:
         with _path(certificate, chain) as chain_path, _path(key, secret) as key_path:
-            context.load_cert_chain(chain_path, key_path, no_password if config.password is None else config.password)
+            context.load_cert_chain(chain_path, key_path, partial(_password, config.password, key))
     except ssl.SSLError as error:
         raise ConfigurationError(_describe_pair(error, certificate, key, config.password)) from error
     except (OSError, ValueError) as error:
@@ -116,6 +117,19 @@ def _load_pair(context: ssl.SSLContext, config: TlsConfig, seen: Seen | None) ->
             text = f"the private key {_name(key)} does not belong to the certificate {_name(certificate)}, or {causes}"
             raise ConfigurationError(text) from None
         raise ConfigurationError(f"the certificate {_name(certificate)} is unusable: {error}") from error
+
+
+def _password(given: object, key: Pem) -> str | bytes | bytearray:
+    """Return the password of an encrypted key. Without this callback, OpenSSL would prompt on the terminal."""
+    if given is None:
+        raise ConfigurationError(f"the private key {_name(key)} is encrypted, and no password is given")
+    try:
+        password = given() if callable(given) else given
+    except Exception as error:  # only the type is named: the text may quote a secret
+        raise ConfigurationError(f"the password function failed with {type(error).__name__}") from error
+    if not isinstance(password, str | bytes | bytearray):
+        raise ConfigurationError(f"the password function returned a {type(password).__name__}, not a str")
+    return password
 
 
 def _describe_pair(error: ssl.SSLError, certificate: Pem, key: Pem, password: str | None) -> str:
@@ -193,6 +207,8 @@ class Credentials:
         self._server = server
         self._current = config  # with the provider's latest material
         self._last_error: object = None
+        self._valid_until: datetime | None = None
+        """The expiry of our own certificates, if they were valid when they were loaded."""
         self._variants: dict[object, tuple[ssl.SSLContext, ssl.SSLContext]] = {}
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
@@ -262,7 +278,7 @@ class Credentials:
 
         A connection attempt that has already started keeps the old certificates and CAs.
 
-        Raises :class:`ConfigurationError` if the new certificates are unusable, and keeps the old ones.
+        Raises :class:`ConfigurationError` if the new certificates are unusable or have expired, and keeps the old ones.
         """
         notice_fork()
         with self._loading:
@@ -302,11 +318,12 @@ class Credentials:
                 self._pending = None
                 _log.info("reloaded TLS certificates for new handshakes: %r", self._current)
             self._last_error = None
-        except ConfigurationError as error:
+        except Exception as error:  # noqa: BLE001 - no failure of a reload may stop the server
+            reason = str(error) if isinstance(error, ConfigurationError) else type(error).__name__
             # Once for each change: a pair is often written one file after the other.
-            if self._last_error != (seen, str(error)):
-                self._last_error = seen, str(error)
-                _log.warning("failed to reload TLS certificates, keeping the old ones: %s", error)
+            if self._last_error != (seen, reason):
+                self._last_error = seen, reason
+                _log.warning("failed to reload TLS certificates, keeping the old ones: %s", reason)
         finally:
             self._loading.release()
 
@@ -341,7 +358,43 @@ class Credentials:
         key = file_of(config.private_key or config.certificate)
         if key is not None:
             warn_of_readers(key, "the private key", _log, self._seen[key])
+        self._check_validity()
         return context
+
+    def _certificates(self) -> list[Pem | None]:
+        return [self._current.certificate]
+
+    def _check_validity(self) -> None:
+        """Raise :class:`ConfigurationError` if a certificate that is not valid now would replace a valid one."""
+        now = datetime.now(UTC)
+        ends = []
+        for certificate in self._certificates():
+            if certificate is None:
+                continue
+            chain = _narrow(_read(certificate, "certificate", None))
+            try:
+                start, end = validity_of(chain)
+            except ValueError:  # OpenSSL has accepted it
+                continue
+            if not start - _CLOCK_SKEW <= now <= end:
+                fault = f"expired at {end}" if end < now else f"is not valid before {start}"
+                if self._valid_until is not None and now <= self._valid_until:
+                    raise ConfigurationError(f"the certificate {_name(certificate)} {fault}")
+                _log.warning("peers will reject the certificate %s: it %s", _name(certificate), fault)
+                return
+            ends.append(end)
+        self._valid_until = min(ends, default=None)
+
+    def _unused_ca(self) -> str | None:
+        """Return the remedy if a server has CA certificates but verifies no client, and otherwise None."""
+        if self._owns_context:
+            if self._current.ca is not None and isinstance(self.config.client_verification, Unstated):
+                return 'set client_verification="required", or "none" if the ca is meant only for channels'
+        elif self._context.verify_mode == ssl.CERT_NONE:
+            with suppress(NotImplementedError):  # truststore's context
+                if self._context.cert_store_stats()["x509"]:
+                    return "set the SSLContext's verify_mode to ssl.CERT_REQUIRED"
+        return None
 
     def _offer(self, alpn: tuple[str, ...]) -> None:
         """Prepare the context for a handshake with these protocols, if it was not built for them."""
@@ -450,6 +503,25 @@ class _ReadyContext(Credentials):
     def _offer(self, alpn: tuple[str, ...]) -> None:
         # For each connection, as httpx does, which may use the same context.
         self._given.set_alpn_protocols(alpn)
+        choose = getattr(self._given, "sni_callback", None) if self._server else None
+        if isinstance(choose, _AlpnAfterSni):
+            choose.alpn = alpn
+        elif choose is not None:
+            self._given.sni_callback = _AlpnAfterSni(choose, alpn)
+
+
+class _AlpnAfterSni:
+    """Wraps an SNI callback. OpenSSL takes the ALPN protocols from the context that the callback chooses."""
+
+    def __init__(self, choose: Callable[..., int | None], alpn: tuple[str, ...]) -> None:
+        self._choose = choose
+        self.alpn = alpn
+
+    def __call__(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, first: object) -> int | None:
+        alert = self._choose(connection, name, first)
+        if connection.context is not first:
+            connection.context.set_alpn_protocols(self.alpn)
+        return alert
 
 
 class _ReadyWebContext(_ReadyContext, WebCredentials):

@@ -13,13 +13,31 @@ from contextlib import suppress
 from dataclasses import dataclass
 from threading import Lock
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
+from orbit_net._rpc.transport.security.x509 import CertificateId, id_of, revoked_in
 from orbit_net.errors import ConfigurationError
 
 _BUNDLE: Final = 16_384
 """Bytes of PEM, about ten certificates, above which loading is too slow for the event loop."""
+
+_revoked: Final[WeakKeyDictionary[ssl.SSLContext, frozenset[CertificateId]]] = WeakKeyDictionary()
+"""The certificates that the CRLs among a context's roots list.
+
+OpenSSL's own check is not used: it also rejects every peer whose CA has no CRL, or an outdated one.
+"""
+
+
+def is_revoked(context: ssl.SSLContext, certificate: bytes) -> bool:
+    """Return whether a CRL among the roots of ``context`` lists a peer's certificate, which is in DER."""
+    if context not in _revoked or context.verify_mode == ssl.CERT_NONE:
+        return False
+    try:
+        return id_of(certificate) in _revoked[context]
+    except ValueError:  # OpenSSL also accepts encodings that are not DER
+        return True
 
 
 def openssl_paths() -> tuple[str | None, str | None]:
@@ -77,6 +95,8 @@ class Roots:
             # OpenSSL takes ASCII only, and what people write around the certificates may be in any language.
             try:
                 context.load_verify_locations(cadata=self.pem.decode("ascii", "ignore"))
+                if revoked := revoked_in(self.pem):
+                    _revoked[context] = revoked
             except (ssl.SSLError, ValueError) as error:
                 raise ConfigurationError(f"the ca {self.name} is broken: {error}") from error
         elif self.paths == openssl_paths():

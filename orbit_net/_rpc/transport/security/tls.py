@@ -22,6 +22,15 @@ _CONTENT: Final = re.compile(r"-----(BEGIN|END) |\A\s*(M[A-I]|LS0t)[A-Za-z0-9+/=
 """PEM text. Also the base64 of DER or of PEM: it is not usable, but an error must not quote it as a path."""
 
 
+class Unstated(str):
+    """A default value. It equals the same text from the user, but shows that the user has made no choice."""
+
+    __slots__ = ()
+
+
+UNSTATED_NONE: Final[Any] = Unstated("none")
+
+
 def file_of(source: Pem | None) -> File | None:
     """Return ``source`` if it is a path, and None if it is content."""
     return (
@@ -91,11 +100,12 @@ class TlsConfig:
         password: The password of an encrypted key.
         ca: The trust anchors: roots, intermediates or the peer's own certificate. Required for a server that verifies
             clients. A channel defaults to the file in ``GRPC_DEFAULT_SSL_ROOTS_FILE_PATH``, or else the system's roots.
+            It may also hold revocation lists (CRLs): a peer whose own certificate is listed is rejected.
         provider: A plain function that returns the current :class:`TlsMaterial`, or None for no change. It runs in a
             thread, at first and at each poll; ``reload()``, and a constructor outside an event loop, call it directly.
             If a poll fails, a warning is logged and the old certificates stay in use.
         client_verification: For servers. ``"none"`` requests no client certificate, ``"optional"`` verifies one if it
-            is sent, and ``"required"`` rejects clients without one.
+            is sent, and ``"required"`` rejects clients without one. A server with ``ca`` warns unless this is given.
         server_name: For channels. Replaces the target's host for SNI, certificate verification and ``:authority``. A
             port or trailing dot applies only to ``:authority``.
         minimum_version: ``"1.2"``, the lowest that HTTP/2 allows (RFC 9113 §9.2), or ``"1.3"``.
@@ -113,7 +123,7 @@ class TlsConfig:
     password: str | None = field(default=None, repr=False)
     ca: Pem | None = field(default=None, repr=False)
     provider: Callable[[], TlsMaterial | None] | None = field(default=None, repr=False)
-    client_verification: Literal["none", "optional", "required"] = "none"
+    client_verification: Literal["none", "optional", "required"] = UNSTATED_NONE
     server_name: str | None = None
     minimum_version: Literal["1.2", "1.3"] = "1.2"
     poll_interval: OptionalSeconds = optional_seconds(5.0)

@@ -22,6 +22,7 @@ from anyio.streams.tls import TLSAttribute
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.preface import describe_plain_client, describe_plain_server, is_tls
 from orbit_net._rpc.transport.fair_queue import SETUP, SMALL, current_fair_queue
+from orbit_net._rpc.transport.security.roots import is_revoked
 from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
 from orbit_net._rpc.transport.sockets.socket import peer_of
 from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
@@ -188,6 +189,7 @@ class TlsStream(ByteStream):
         protocols: tuple[str, ...] = ("h2",),
     ) -> None:
         self._transport = transport
+        self._context = context
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._server = host is None
@@ -228,11 +230,25 @@ class TlsStream(ByteStream):
             raise ConnectError(self._explain(error)) from error
         except LOST as error:
             raise ConnectError(f"the TLS handshake was interrupted: {describe_loss(error)}") from error
+        if (objection := self._objection()) is not None:
+            await self._reject(self._close_alert())
+            raise ConnectError(objection)
+
+    def _objection(self) -> str | None:
+        """Return the reason to reject a peer that OpenSSL has accepted, or None."""
+        peer = "client" if self._server else "server"
         # RFC 9113 §3.2: HTTP/2 over TLS needs ALPN. A peer that did not agree to it would speak HTTP/1.1 next.
         if self._ssl.selected_alpn_protocol() not in self._allowed_alpn:
-            peer = "client" if self._server else "server"
-            await self._reject(self._close_alert())
-            raise ConnectError(f"the {peer} does not speak HTTP/2 on this port: it did not agree to ALPN h2")
+            return f"the {peer} does not speak HTTP/2 on this port: it did not agree to ALPN h2"
+        if certificate := self._ssl.getpeercert(True):
+            return f"the {peer}'s certificate is revoked" if is_revoked(self._context, certificate) else None
+        # OpenSSL keeps the verify_mode of the first context when an SNI callback chooses another.
+        if self._ssl.context.verify_mode == ssl.CERT_REQUIRED and self._context.verify_mode != ssl.CERT_REQUIRED:
+            return (
+                "the client sent no certificate, and the SSLContext chosen by SNI requires one; "
+                "the first context must request it, with at least CERT_OPTIONAL"
+            )
+        return None
 
     async def _negotiate(self) -> None:
         begun = False
@@ -247,7 +263,10 @@ class TlsStream(ByteStream):
             await self._flush()
             try:
                 data = await self._transport.receive(_CHUNK)
-            except anyio.EndOfStream:
+            except anyio.EndOfStream as error:
+                if self._server and not begun:
+                    text = "the client closed the connection during the handshake, without data, as a TCP probe does"
+                    raise ConnectError(text) from error
                 self._incoming.write_eof()
                 continue
             # Most likely tls= is missing on one side.

@@ -1,0 +1,92 @@
+"""Reads the few fields of certificates and revocation lists (RFC 5280) that :mod:`ssl` has no public parser for.
+
+No signature is checked here: the input is the user's own file, or a certificate that OpenSSL has verified.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+_INTEGER: Final = 0x02
+_UTC_TIME: Final = 0x17
+_SEQUENCE: Final = 0x30
+_VERSION: Final = 0xA0
+
+
+class CertificateId(NamedTuple):
+    """The encoded issuer and serial number, which together identify a certificate."""
+
+    issuer: bytes
+    serial: bytes
+
+
+class _Element(NamedTuple):
+    tag: int
+    content: bytes
+
+
+def validity_of(chain: bytes) -> tuple[datetime, datetime]:
+    """Return the validity period of the first certificate in PEM. Raises :class:`ValueError` if it is malformed."""
+    leaf, *_ = _blocks(chain, b"CERTIFICATE")
+    _serial, _algorithm, _issuer, validity, *_ = _signed_fields(leaf, _VERSION)
+    start, end = _elements(validity.content)
+    return _time(start), _time(end)
+
+
+def id_of(certificate: bytes) -> CertificateId:
+    """Return the ID of a certificate in DER. Raises :class:`ValueError` if it is malformed."""
+    serial, _algorithm, issuer, *_ = _signed_fields(certificate, _VERSION)
+    return CertificateId(issuer.content, serial.content)
+
+
+def revoked_in(pem: bytes) -> frozenset[CertificateId]:
+    """Return the certificates that the CRLs in PEM list. Raises :class:`ValueError` if one is malformed."""
+    revoked = set()
+    for block in _blocks(pem, b"X509 CRL"):
+        _algorithm, issuer, *rest = _signed_fields(block, _INTEGER)
+        entries = next((each.content for each in rest if each.tag == _SEQUENCE), b"")
+        for entry in _elements(entries):
+            serial, *_ = _elements(entry.content)
+            revoked.add(CertificateId(issuer.content, serial.content))
+    return frozenset(revoked)
+
+
+def _blocks(pem: bytes, label: bytes) -> list[bytes]:
+    return [b64decode(text) for text in re.findall(b"-----BEGIN " + label + b"-----([^-]*)", pem)]
+
+
+def _signed_fields(der: bytes, version_tag: int) -> list[_Element]:
+    """Return the fields of a TBSCertificate or TBSCertList that follow the optional version."""
+    [whole] = _elements(der)
+    signed, *_ = _elements(whole.content)
+    first, *rest = _elements(signed.content)
+    return rest if first.tag == version_tag else [first, *rest]
+
+
+def _elements(der: bytes) -> list[_Element]:
+    """Split consecutive DER elements (X.690 §8.1)."""
+    elements = []
+    offset = 0
+    while offset < len(der):
+        tag, size = der[offset : offset + 2]
+        offset += 2
+        if size & 0x80:
+            width = size & 0x7F
+            size = int.from_bytes(der[offset : offset + width])
+            offset += width
+        if offset + size > len(der):
+            raise ValueError("a DER element is truncated")
+        elements.append(_Element(tag, der[offset : offset + size]))
+        offset += size
+    return elements
+
+
+def _time(element: _Element) -> datetime:
+    text = element.content.decode("ascii")
+    if element.tag == _UTC_TIME:  # RFC 5280 §4.1.2.5.1
+        century = "19" if text >= "50" else "20"
+        text = century + text
+    return datetime.fromisoformat(f"{text[:8]}T{text[8:]}").astimezone(UTC)

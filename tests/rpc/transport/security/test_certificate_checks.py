@@ -1,0 +1,119 @@
+"""Bad reloads, revocation lists, contexts chosen by SNI, and the log of failed handshakes."""
+
+import ssl
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+
+from orbit_net._rpc.transport.security.x509 import revoked_in, validity_of
+from orbit_net.client import Channel
+from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.net import TlsConfig
+from orbit_net.server import Server
+from support import x509
+from support.certificates import DAY, NOW, Site
+from support.echo import Echo, EchoStub, RawCodec
+from support.settle import until
+from support.timeouts import HANG
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Site(tmp_path)
+
+
+@asynccontextmanager
+async def serving(tls, **options):
+    async with Server([Echo()], codec=RawCodec(), tls=tls, **options) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        yield server, target
+
+
+async def call(target, tls, **options):
+    async with Channel(target, codec=RawCodec(), tls=tls, **options) as channel:
+        await EchoStub(channel).unary(b"", timeout=HANG)
+
+
+@pytest.mark.parametrize(("days", "fault"), [(-3, "expired at"), (2, "is not valid before")])
+async def test_reload_keeps_a_valid_certificate_instead_of_an_invalid_one(site, days, fault, caplog):
+    async with serving(site.for_server(poll_interval=0)) as (server, target):
+        start = NOW + days * DAY
+        site.authority.issue("another name", start=start, end=start + DAY).write(site.directory, "server")
+        for _ in range(2):
+            await call(target, site.for_client())
+        assert caplog.text.count(fault) == 1
+        with pytest.raises(ConfigurationError, match=fault):
+            server.tls.reload()
+
+
+async def test_server_with_an_expired_certificate_warns_and_still_reloads(site, caplog):
+    site.authority.expired().write(site.directory, "server")
+    async with serving(site.for_server()) as (server, target):
+        assert "peers will reject the certificate" in caplog.text
+        server.tls.reload()
+        site.server.write(site.directory, "server")
+        server.tls.reload()
+        await call(target, site.for_client())
+
+
+@pytest.mark.parametrize(("broken", "fault"), [({}, "failed with KeyError"), ({"hush": None}, "returned a NoneType")])
+async def test_failing_password_function_keeps_the_old_certificate(site, broken, fault, caplog):
+    store = {"hush": "sesame"}
+    files = site.server.write(site.directory, password="sesame")
+    async with serving(TlsConfig(**files, password=lambda: store["hush"], poll_interval=0.01)) as (_, target):
+        store = broken
+        site.stranger.issue().write(site.directory, password="sesame")
+        await until(lambda: f"the password function {fault}" in caplog.text)
+        await call(target, site.for_client())
+    assert "hush" not in caplog.text
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "grpc-web", "connect"])
+async def test_crl_in_ca_rejects_only_the_listed_peers(site, protocol, caplog):
+    ca = site.authority.pem + site.stranger.pem
+    tls = site.for_mtls(ca=ca + site.authority.revoke(site.client))
+    async with serving(tls, web=True) as (_, target):
+        for authority in (site.authority, site.stranger):  # the second has no CRL
+            await call(target, site.for_client(authority.issue()), protocol=protocol)
+        with pytest.raises(RpcError):
+            await call(target, site.with_certificate(), protocol=protocol)
+        await until(lambda: "the client's certificate is revoked" in caplog.text)
+        wary = site.for_client(site.authority.issue(), ca=ca + site.authority.revoke(site.server))
+        with pytest.raises(RpcError, match="server's certificate is revoked"):
+            await call(target, wary, protocol=protocol)
+
+
+def test_truncated_certificate_or_crl_is_a_value_error(site):
+    assert validity_of(site.server.chain)[1] == (NOW + DAY).replace(microsecond=0)
+    assert not revoked_in(site.authority.revoke())
+    for size in range(len(site.server.der)):
+        for label, read in (("CERTIFICATE", validity_of), ("X509 CRL", revoked_in)):
+            with pytest.raises(ValueError, match=r"truncated|unpack"):
+                read(x509.pem(label, site.server.der[:size]))
+
+
+async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certificate(site, caplog):
+    first, chosen = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    first.load_cert_chain(*site.stranger.issue().write(site.directory).values())
+    chosen.load_cert_chain(*site.server.write(site.directory).values())
+    first.sni_callback = lambda connection, name, _: setattr(connection, "context", chosen)
+    async with serving(first) as (_, target):
+        await call(target, site.for_client(server_name="localhost"))
+        chosen.verify_mode = ssl.CERT_REQUIRED
+        with pytest.raises(RpcError):
+            await call(target, site.for_client(server_name="localhost"))
+        await until(lambda: "chosen by SNI requires one" in caplog.text)
+
+
+async def test_tcp_probe_does_not_hide_the_next_failed_handshake(site, caplog):
+    caplog.set_level("WARNING")
+    async with serving(site.for_mtls()) as (_, target):
+        probe = await anyio.connect_tcp("127.0.0.1", int(target.rpartition(":")[2]))
+        await probe.aclose()
+        await until(lambda: "TCP probe" in caplog.text)
+        with pytest.raises(RpcError):
+            await call(target, site.for_client())
+        await until(lambda: "the client sent no certificate" in caplog.text)
