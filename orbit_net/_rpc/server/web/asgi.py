@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -18,6 +19,7 @@ from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net._rpc.server.admission import ConnectionLimits
 from orbit_net._rpc.server.server import Server
 from orbit_net._rpc.server.web.exchange import BufferedExchange, Request
 from orbit_net._rpc.server.web.settings import web_settings
@@ -44,6 +46,8 @@ if TYPE_CHECKING:
     Receive = Callable[[], Awaitable[Message]]
     Send = Callable[[Message], Awaitable[None]]
 
+
+_log: Final = logging.getLogger("orbit_net.server")
 
 _SMALL: Final = 16_384
 """A body of up to this many bytes is received before the handler starts."""
@@ -309,6 +313,8 @@ class AsgiApplication(Openable):
             router=router,
         )
         self._server = self._new_server()
+        if self._server.settings.connections != ConnectionLimits():
+            _log.warning("ServerSettings.connections has no effect under ASGI: limit connections in the ASGI server")
         self._stopped = False
 
     async def open(self) -> Self:

@@ -21,6 +21,7 @@ from orbit_net._rpc.server.web.bindings import matches
 from orbit_net._rpc.server.web.catalog import Catalog, typed
 from orbit_net._rpc.server.web.cors import Cors, is_preflight, may_be_forged, needs_preflight, preflight_fields
 from orbit_net._rpc.server.web.exchange import Request
+from orbit_net._rpc.server.web.hosts import HostCheck
 from orbit_net._rpc.server.web.http2 import Http2Exchange
 from orbit_net._rpc.server.web.http_body import HttpBodyCodec, is_download, is_upload
 from orbit_net._rpc.server.web.parameters import system_parameters
@@ -35,7 +36,7 @@ from orbit_net._rpc.server.web.protocols import (
     google_error,
 )
 from orbit_net._rpc.server.web.responses import head_template, respond
-from orbit_net._rpc.server.web.settings import is_closed
+from orbit_net._rpc.server.web.settings import is_closed, warn_of_unused
 from orbit_net._rpc.server.web.site import Site
 from orbit_net._rpc.server.web.transcoding import RestCodec
 from orbit_net.status import Status
@@ -122,6 +123,8 @@ class Dispatcher:
         self._handlers = handlers
         self._services = services
         self._cors = Cors(settings)
+        self._hosts = HostCheck(settings.allowed_hosts, has_interceptors=context.chain is not None)
+        warn_of_unused(settings)
         own: str = getattr(context.codec, "__content_subtype__", "proto")
         codecs = {own.lower(): context.codec}
         self.json: WebJsonCodec | None = None
@@ -189,6 +192,8 @@ class Dispatcher:
                 raise HttpError(
                     414 if len(request.path) + len(request.query) > limit else 431, Status.RESOURCE_EXHAUSTED, text
                 )
+            if self._hosts.is_needed and not self._hosts.admits(exchange):
+                raise HttpError(403, Status.PERMISSION_DENIED, "this host is not served (WebSettings.allowed_hosts)")
             if is_preflight(request):
                 self._preflight(exchange)
                 return None
@@ -491,9 +496,13 @@ def _unacceptable(binding: Binding, exchange: Exchange) -> HttpError | None:
     # A page can send a POST without a preflight if it has a form's content type, or none.
     if given_type := media_type(content_type):
         acceptable = given_type in (_JSON, b"application/merge-patch+json") or not (is_post or binding.has_body)
+        text = "this route needs the content-type application/json (curl has --json)"
     else:
         acceptable = not (is_post and may_be_forged(exchange))
-    text = "this route needs the content-type application/json (curl has --json)"
+        text = (
+            "this origin may not POST without a content-type: name the origin in WebSettings.cors_origins "
+            "(with '*' there, send application/json)"
+        )
     return None if acceptable else HttpError(415, Status.INVALID_ARGUMENT, text, (b"accept-post", _JSON))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 from dataclasses import dataclass, field
 from ipaddress import ip_network
@@ -16,8 +17,11 @@ from orbit_net.errors import ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+_log: Final = logging.getLogger("orbit_net.server")
+
 _ORIGIN: Final = re.compile(r"\*|[a-z][a-z0-9+.-]*://([a-z0-9_.-]+|\[[0-9a-f:.]+\])(:\d{1,5})?")
 _DEFAULT_PORT: Final = re.compile(r"http://.*:80|https://.*:443")
+_HOST: Final = re.compile(r"(\*|[a-z0-9_-]+)(\.[a-z0-9_-]+)*")
 _SERVICE: Final = re.compile(r"\w+(\.\w+)*", re.ASCII)
 _PATH: Final = re.compile(r"/[\w./~-]*", re.ASCII)
 
@@ -52,6 +56,9 @@ class WebSettings:
         json_strict: Reject a JSON request with an unknown field or enum name, and a REST request with a query
             parameter that sets no field, with INVALID_ARGUMENT. By default they are ignored, so that a client may be
             newer than the server.
+        allowed_hosts: The names that the ``Host`` header may have, such as ``shop.example``, ``*.shop.example`` or
+            ``*``. Others get 403, which prevents DNS rebinding. IP addresses and ``localhost`` always pass. By default
+            all names do.
 
     Raises:
         ConfigurationError: A value is invalid.
@@ -70,6 +77,7 @@ class WebSettings:
     access_log: bool = False
     event_keepalive: Seconds = seconds(15.0)
     json_strict: bool = False
+    allowed_hosts: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         self._check_names(
@@ -78,6 +86,7 @@ class WebSettings:
         self._check_names(
             "internal_services", _SERVICE.fullmatch, "a list of full service names like 'etcdserverpb.KV'"
         )
+        self._check_names("allowed_hosts", _HOST.fullmatch, "a list of names like 'shop.example': lower case, no port")
         self._check_names("trusted_proxies", _is_network, "a list of IP addresses or networks like '10.0.0.0/8'")
         for name in ("cors_credentials", "json_defaults", "json_proto_names", "json_strict", "access_log"):
             instance(f"WebSettings.{name}", getattr(self, name), bool, optional=False)
@@ -129,6 +138,15 @@ def web_settings(web: Any) -> WebSettings | None:
     if web is not None and not isinstance(web, bool):
         raise invalid_argument("web", web, "True, False or a WebSettings")
     return WebSettings() if web else None
+
+
+def warn_of_unused(settings: WebSettings) -> None:
+    """Log the access settings that have no effect."""
+    if settings.cors_credentials and not settings.cors_origins:
+        _log.warning("WebSettings.cors_credentials has no effect without cors_origins")
+    for name in settings.internal_services:
+        if not f"/{name}".startswith(_INTERNAL):
+            _log.warning("WebSettings.internal_services does not hide %s: it only opens a node's own services", name)
 
 
 def is_closed(settings: WebSettings, path: str) -> bool:

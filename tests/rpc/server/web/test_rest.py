@@ -138,7 +138,9 @@ async def test_cross_origin_page_reaches_no_rest_route_with_side_effects(transpo
         for path in ("/v1/items/1", "/v1/items/a:touch", "/v1/any"):
             for form in ("text/plain", "application/x-www-form-urlencoded", "multipart/form-data", ";"):
                 assert (await client.request("POST", path, {**foreign, "content-type": form})).status == 415
-            assert (await client.request("POST", path, foreign)).status == 415
+            response = await client.request("POST", path, foreign)
+            assert response.status == 415
+            assert "cors_origins" in response.json["message"]
         assert [(await client.request(method, "/v1/any")).status for method in ("GET", "HEAD")] == [405, 405]
         assert echo.changes == 0
         for headers in ({}, {"origin": SHOP}, {**foreign, "sec-fetch-site": "same-origin"}):
