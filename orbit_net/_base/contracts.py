@@ -18,7 +18,8 @@ because a plain function may return an awaitable. If the result is not awaitable
 from __future__ import annotations
 
 import logging
-from functools import partial
+from enum import Enum
+from functools import cache, partial
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, signature
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -34,6 +35,8 @@ _log: Final = logging.getLogger("orbit_net.containment")
 
 _NOT_RUN: Final = frozenset({CoroutineType, GeneratorType, AsyncGeneratorType})
 """The results of a call that has run none of the function's body."""
+_STATUS_TYPES: Final = frozenset({"Status", "StatusCode", "HTTPStatus"})
+"""The status classes of grpclib, googleapis, grpcio and :mod:`http`. By name, because some are not installed."""
 
 
 class Method(NamedTuple):
@@ -110,13 +113,48 @@ def completed(name: str, result: Result) -> Result:
 
 
 def approves(name: str, result: object) -> bool:
-    """Return whether the plain function ``name`` has said yes. A pending result is logged, and is a no."""
+    """Return whether the plain function ``name`` has said yes. An error or a pending result is logged, as a no."""
     if result is True or result is False:
         return result
     if is_pending(result):
         _log.error("access denied: %s", not_run(name, result))
         return False
+    if is_error(result) or starts_with_false(result):
+        _log.error("access denied: %s returned a %s; it must return False to deny", name, type(result).__name__)
+        return False
+    if result and isinstance(result, str):
+        warn_of_unclear_result(name, "a str")
     return bool(result)
+
+
+def is_error(result: object) -> bool:
+    """Return whether a guard's result is an exception, its class, a failing status, or a tuple with one of these."""
+    for each in result if isinstance(result, tuple) else (result,):
+        if issubclass(each if isinstance(each, type) else type(each), BaseException):
+            return True
+        if type(each).__name__ in _STATUS_TYPES and _is_failing(each):
+            return True
+    return False
+
+
+def _is_failing(status: Any) -> bool:
+    package = type(status).__module__.partition(".")[0]
+    if package == "http":
+        return bool(status >= 400)
+    if isinstance(status, Enum):  # an application's own Status.ACTIVE is no gRPC status
+        return package in ("grpc", "grpclib", "orbit_net") and status.name != "OK"
+    return hasattr(status, "details") and bool(getattr(status, "code", 0))  # google.rpc.Status
+
+
+def starts_with_false(result: object) -> bool:
+    """Return whether a result has the form ``(False, reason)``, which is a true value."""
+    return isinstance(result, tuple) and len(result) > 0 and result[0] is False
+
+
+@cache
+def warn_of_unclear_result(name: str, kind: str) -> None:
+    """Log, once, that a guard has admitted a caller with a true value that may have been meant as a denial."""
+    _log.warning("%s returned %s, which admits the caller; to deny, return False", name, kind)
 
 
 def is_pending(result: object) -> bool:

@@ -9,7 +9,7 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 from urllib.parse import quote
 
-from orbit_net._base.contracts import approves, plain
+from orbit_net._base.contracts import approves, is_pending, plain
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret, SecretMismatch
@@ -23,7 +23,7 @@ from orbit_net.proto.orbit.shared import ProofProto
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterable
 
     from orbit_net.client import ChannelSettings
     from orbit_net.model import Invocation, NodeId
@@ -56,7 +56,7 @@ class ClusterSecurity:
     alternative names or, if it has no such URI, whose key is one of its DNS names.
 
     ``identify``, ``allow`` and ``authorize`` are plain functions: ``async def`` raises :class:`ConfigurationError`, and
-    an awaitable result denies access.
+    a result that is an awaitable, an exception or a failing status denies access.
 
     Args:
         tls: TLS settings for both directions. Pass them to the server too, with ``client_verification`` set to
@@ -70,6 +70,8 @@ class ClusterSecurity:
             :func:`~orbit_net.server.current_call` identifies the caller. The nodes' own messages about reminders,
             repairs and transactions of durable actors are exempt.
         trusted: Networks, such as ``"10.1.0.0/16"``, whose hosts need no authentication. Orbit-RS nodes need this.
+        trust_loopback: Whether a caller on loopback or a Unix socket is an operator. Set it to False if a proxy or
+            sidecar runs on the node's machine: operators must then authenticate as a member.
     """
 
     _holds_secrets: ClassVar[bool] = True
@@ -80,6 +82,7 @@ class ClusterSecurity:
     allow: Callable[[NodeId], bool] | None = None
     authorize: Callable[[Invocation | ServerStream[Any, Any]], str | None] | None = None
     trusted: Collection[str] = ()
+    trust_loopback: bool = True
     service: MembershipService = field(init=False, repr=False, compare=False)
     """The gRPC service that verifies peers' secrets. Without a secret it rejects all."""
     _networks: tuple[Network, ...] = field(init=False, repr=False, compare=False)
@@ -92,13 +95,16 @@ class ClusterSecurity:
                 raise invalid_argument(f"ClusterSecurity.{name}", getattr(self, name), "a function, or None")
             plain(f"ClusterSecurity.{name}", getattr(self, name))
         object.__setattr__(self, "_networks", _networks(self.trusted))
+        instance("ClusterSecurity.trust_loopback", self.trust_loopback, bool, optional=False)
+        if not self.trust_loopback and includes_loopback(self._networks):
+            raise ConfigurationError("trust_loopback is false, but trusted includes loopback addresses: remove them")
         object.__setattr__(self, "service", MembershipService(self.secret))
 
     def proves(self, peer: Peer, node_id: NodeId) -> bool:
         """Return whether the peer is authenticated as ``node_id``."""
         if self.identify is not None:
             identity = self.identify(peer)
-            return approves("ClusterSecurity.identify", identity) and identity == node_id
+            return approves("ClusterSecurity.identify", identity if is_pending(identity) else identity == node_id)
         if peer.identity is not None:
             return bool(peer.identity == node_id)
         certificate = peer.certificate
@@ -150,6 +156,12 @@ def certifies(certificate: Certificate, node_id: NodeId) -> bool:
     uris = [value for kind, value in names if kind == "URI" and value.startswith(_SCHEME)]
     # If there are node URIs, they are the complete list; the DNS names then serve only for host name checks.
     return node_uri(node_id) in uris if uris else ("DNS", node_id.key) in names
+
+
+def includes_loopback(networks: Iterable[Network | str]) -> bool:
+    """Return whether any of the networks has a loopback address."""
+    loopback = {4: ip_network("127.0.0.0/8"), 6: ip_network("::1")}
+    return any(each.overlaps(loopback[each.version]) for each in map(ip_network, networks))
 
 
 def _networks(given: Any) -> tuple[Network, ...]:

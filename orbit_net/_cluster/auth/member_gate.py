@@ -17,6 +17,8 @@ denies its calls.
 from __future__ import annotations
 
 import logging
+import re
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Status
@@ -102,7 +104,7 @@ class MemberGate:
             return True
         security = self._security
         if security is not None and security.allow is not None:
-            return approves("ClusterSecurity.allow", security.allow(node_id))
+            return not _is_client(node_id) and _allows(security.allow, node_id)
         if known is not None:
             return known
         return self._knows is not None and approves("knows", self._knows(node_id))
@@ -146,10 +148,40 @@ class MemberGate:
         return f"<MemberGate of {self._own}, {self.refused} refused>"
 
 
+def _is_client(node_id: NodeId) -> bool:
+    """Return whether an ID is one of the random ones that ``connect`` gives its clients."""
+    return node_id.namespace == "client" and re.fullmatch("[0-9a-f]{16}", node_id.key) is not None
+
+
+def _allows(allow: Callable[[NodeId], bool], node_id: NodeId) -> bool:
+    try:
+        return approves("ClusterSecurity.allow", allow(node_id))
+    except GRPCError:
+        raise
+    except Exception:  # noqa: BLE001 - any failure denies access
+        _log.error("the ClusterSecurity.allow hook failed on %s", node_id, exc_info=True)
+        return False
+
+
+def is_local(peer: Peer) -> bool:
+    """Return whether a peer connects over loopback or a Unix socket."""
+    if not isinstance(peer.address, tuple):
+        return True
+    host: Any = ip_address(peer.address[0].partition("%")[0])
+    return bool((getattr(host, "ipv4_mapped", None) or host).is_loopback)
+
+
+def operator_requirement(security: ClusterSecurity | None) -> str:
+    """Return what an operator's call requires, for the message of a rejection."""
+    if security is None or security.trust_loopback:
+        return "a node's certificate, or a call from this node's own machine"
+    return "a node's certificate (--cert) or the cluster's secret (--as-node), since security.trust_loopback is false"
+
+
 def _as_reason(result: object) -> str:
     """Return the text of a denial. Only None allows, so True denies too, which the text then explains."""
     if isinstance(result, str):
-        return result
+        return result or "authorize returned an empty reason; it must return None to allow"
     discard(result)
     return f"authorize returned a {type(result).__name__}; it must return None to allow, or a reason (str) to deny"
 

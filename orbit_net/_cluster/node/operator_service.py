@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.auth.member_gate import check_authorized, is_member
+from orbit_net._cluster.auth.member_gate import check_authorized, is_member, operator_requirement
+from orbit_net._cluster.auth.member_gate import is_local as _is_local
 from orbit_net._cluster.node.report import report_of
 from orbit_net._cluster.node.schemas import refresh_schemas
 from orbit_net._cluster.node.shutdown import drain_warnings
@@ -41,8 +41,8 @@ class OperatorService(OperatorServiceBase):
     """The administration service of a node. ``leave()`` starts the node's graceful shutdown.
 
     With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` callback checks each call, and a call that
-    changes something must come from a member of the cluster or from this machine. Without it, there is no access
-    control.
+    changes something must come from a member of the cluster or, with ``trust_loopback``, from this machine. Without
+    it, there is no access control.
     """
 
     def __init__(
@@ -56,6 +56,8 @@ class OperatorService(OperatorServiceBase):
         security = parts.config.security
         self.exposed = _EXPOSED if security is None else None
         """The server's warning if unauthenticated peers can reach this service."""
+        self._cluster_tls = security and security.tls
+        self._trusts_loopback = security is None or security.trust_loopback
         self._parts = parts
         self._readiness = readiness
         self._links = links
@@ -74,12 +76,14 @@ class OperatorService(OperatorServiceBase):
         """Raise PERMISSION_DENIED unless the caller may change the node."""
         peer = current_call().peer
         if not self.is_operator(peer):
-            reason = "this operation requires a node's certificate, or a call from this node's own machine"
+            reason = f"this operation requires {operator_requirement(self._parts.config.security)}"
             raise self._gate.refusal(peer, reason)
 
     def is_operator(self, peer: Peer) -> bool:
         """Return whether a peer may change the node, and read the state of its actors."""
-        return _is_local(peer) or any(is_member(self._gate, peer, node) for node in self._parts.members.addresses())
+        if self._trusts_loopback and _is_local(peer):
+            return True
+        return any(is_member(self._gate, peer, node) for node in self._parts.members.addresses())
 
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
         """Return the node's current status."""
@@ -109,11 +113,3 @@ class OperatorService(OperatorServiceBase):
         finally:
             self._leave()  # also if the caller's deadline is shorter than the check
         return DrainResponse(warnings=warnings)
-
-
-def _is_local(peer: Peer) -> bool:
-    """Return whether the peer is on this machine."""
-    if not isinstance(peer.address, tuple):
-        return True
-    host: Any = ip_address(peer.address[0].partition("%")[0])
-    return bool((getattr(host, "ipv4_mapped", None) or host).is_loopback)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import instance
 from orbit_net._cluster.auth.member_gate import not_a_member
 from orbit_net._cluster.raft.core import quorum
@@ -24,6 +27,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.driver import Driver
     from orbit_net.server import ServerStream
 
+
+_log: Final = logging.getLogger("orbit_net.security")
 
 OTHER_CLUSTER: Final = "the two nodes have different cluster IDs"
 """The message of the PERMISSION_DENIED for a member of another cluster. The caller recognises it by this text."""
@@ -68,6 +73,7 @@ class PeerAuthenticator:
         self._driver: Driver | None = None
         self._reaches: Callable[[str], bool] = lambda name: False
         self._foreign: set[str] = set()
+        self._unlisted = LogRateLimiter(OUTAGE)
 
     def begin(self, driver: Driver, reaches: Callable[[str], bool]) -> None:
         """Attach to the running ``driver``. ``reaches`` returns whether the transport has an address for a node."""
@@ -143,6 +149,8 @@ class PeerAuthenticator:
         sender = NodeId.parse(message.sender)
         known = relation is not Relation.UNKNOWN and self._may_be_member(message.sender)
         reason = self.gate.objection(call.peer, sender, known=known)
+        if reason is None and self.security is not None and self.security.allow is None:
+            self._warn_if_unlisted(message.sender)
         if reason is None and relation is Relation.VERIFIED:
             return None
         cluster_id = self._driver.core.cluster_id
@@ -159,12 +167,27 @@ class PeerAuthenticator:
             raise self.gate.refusal(call.peer, f"{sender} did not present this cluster's ID")
         raise GRPCError(Status.PERMISSION_DENIED, reason)
 
+    def _warn_if_unlisted(self, name: str) -> None:
+        """Log the acceptance of a node that may have been removed. Rejecting it could shut out the real leader."""
+        assert self._driver is not None
+        core = self._driver.core
+        if self.members and name not in self.members and name != core.leader and name not in core.log.voters:
+            _log.log(
+                self._unlisted.level(anyio.current_time()),
+                "%s has no leader, and accepts Raft messages from %s, which its log does not list as a member. "
+                "If that node was removed, stop it, or reject it with ClusterSecurity.allow",
+                self._node,
+                name,
+            )
+
     def recheck(self, call: ServerStream[Any, Any], name: str) -> None:
         """Raise PERMISSION_DENIED if the sender of a stream, which has passed :meth:`check`, is no longer a member."""
         if self.security is not None:
             sender = NodeId.parse(name)
             if not self.gate.includes(sender, known=self._may_be_member(name)):
                 raise self.gate.refusal(call.peer, not_a_member(sender))
+            if self.security.allow is None and name not in self.members:
+                self._warn_if_unlisted(name)
 
     def _substitute(self, message: Message, *, known: bool) -> Message | None:
         """Return a substitute, certain to be rejected, for a candidate with an empty log or a stale leader."""

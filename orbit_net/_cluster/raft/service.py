@@ -77,6 +77,7 @@ class RaftService(RaftConsensusBase):
         self._consensus = consensus
         self._recognition = consensus.recognition
         self._node = str(consensus.node_id)
+        self._cluster_tls = self._recognition.security and self._recognition.security.tls
         self.exposed = None if consensus.recognition.security else _EXPOSED
         """The warning that a server logs if unauthenticated peers can reach this service."""
 

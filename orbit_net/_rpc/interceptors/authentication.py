@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from contextvars import ContextVar
 from inspect import isawaitable, iscoroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.contracts import discard, is_pending
+from orbit_net._base.contracts import discard, is_error, is_pending, starts_with_false, warn_of_unclear_result
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
 from orbit_net._rpc.interceptors.bearer import is_token
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 
 _log: Final = logging.getLogger("orbit_net.interceptor")
+_METHOD_PATH: Final = re.compile(r"/[^*]+/[^/*]+")
 
 caller_identity: ContextVar[Any] = ContextVar("orbit_net_identity")
 
@@ -51,6 +53,8 @@ class BearerAuthentication:
     (``/package.Service/Method``) that need no token. An unauthenticated client can still discover which methods exist,
     unless :class:`~orbit_net.server.ServerSettings` hides them.
 
+    An exception or a failing status that ``verify`` returns, also in a tuple, rejects the token.
+
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
 
@@ -61,6 +65,9 @@ class BearerAuthentication:
             raise invalid_argument("verify", verify, "an async function that is given the token", secret=True)
         self._verify = verify
         self._exempt = frozenset(several(exempt))
+        for path in self._exempt:
+            if not _METHOD_PATH.fullmatch(str(path)):
+                _log.warning("exempt has no effect for %r: it takes paths such as '/package.Service/Method'", path)
 
     async def __call__(
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
@@ -89,6 +96,8 @@ class BearerAuthentication:
             if is_pending(identity) and not await _awaits_to_itself(identity):
                 discard(identity)
                 return _misused(method, f"verify returned a {type(identity).__name__}; an 'await' is missing in it")
+            if type(identity) is not str:
+                return _unless_denial(identity, method)
         except GRPCError:
             raise
         except Exception as error:  # noqa: BLE001 - any failure denies access
@@ -99,6 +108,15 @@ class BearerAuthentication:
 
     def __repr__(self) -> str:
         return f"<BearerAuthentication, {len(self._exempt)} methods exempt>"
+
+
+def _unless_denial(identity: Any, method: str) -> Any:
+    """Return the result of ``verify``, or None if it is an error."""
+    if is_error(identity):
+        return _misused(method, f"verify returned a {type(identity).__name__}; to reject a token, return None")
+    if type(identity) is tuple and starts_with_false(identity):  # it may also be (is_admin, name)
+        warn_of_unclear_result("verify", "a tuple that starts with False")
+    return identity
 
 
 def _misused(method: str, fault: str) -> Any:

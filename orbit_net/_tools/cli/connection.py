@@ -41,6 +41,9 @@ class ConnectionOptions:
     cacert: Path | None = option(None, "CA certificates to trust, PEM (default: the system's)", metavar="FILE")
     cert: Path | None = option(None, "client certificate for mutual TLS, PEM", metavar="FILE")
     key: Path | None = option(None, "the private key of --cert, PEM", metavar="FILE")
+    as_node: str | None = option(
+        None, "authenticate as this node, by the secret in $ORBIT_NET_SECURITY_SECRETS", metavar="NAME"
+    )
     authority: str | None = option(None, "the :authority header, and the TLS server name", metavar="NAME")
     servername: str | None = option(None, "the name in the server's certificate", metavar="NAME")
     header: list[str] | None = option(
@@ -108,10 +111,26 @@ def open_channel(target: str, options: ConnectionOptions, *, peer: "PeerKind | N
         from orbit_net._cluster.silence import noticing_silence  # noqa: PLC0415 - a health check must start quickly
 
         settings = noticing_silence(settings, peer)
+    if options.as_node is not None:
+        if options.protocol != "grpc":
+            raise ConfigurationError("--as-node needs --protocol grpc")
+        settings = _as_node(options.as_node, settings)
     protocol: Any = options.protocol
     if protocol != "grpc":  # server reflection is bidirectional
         protocol = WebProtocol(protocol, half_duplex=True)
     return Channel(target, protocol=protocol, settings=settings, tls=_credentials(target, options), **more)
+
+
+def _as_node(name: str, settings: ChannelSettings) -> ChannelSettings:
+    """Return settings whose connections prove the cluster's secret. As an argument, other users could read it."""
+    from orbit_net.model import NodeId  # noqa: PLC0415 - a health check must start quickly
+    from orbit_net.security import ClusterSecret, ClusterSecurity  # noqa: PLC0415
+
+    secrets = os.environ.get("ORBIT_NET_SECURITY_SECRETS")
+    if not secrets:
+        raise ConfigurationError("--as-node needs the cluster's secret in $ORBIT_NET_SECURITY_SECRETS")
+    secret = ClusterSecret(*map(str.strip, secrets.split(",")))
+    return ClusterSecurity(secret=secret).introduced(NodeId.parse(name), settings)
 
 
 async def connect(channel: Channel, *, status: int = 1) -> None:

@@ -89,7 +89,7 @@ async def test_raft_stream_ends_when_its_sender_is_removed():
 
 
 @pytest.mark.slow
-async def test_node_follows_an_unlisted_leader_only_after_its_own_leader_is_silent():
+async def test_node_follows_an_unlisted_leader_only_after_its_own_leader_is_silent(caplog):
     """The new leader was added while the node was cut off. The node is a learner, so it never campaigns."""
     async with running("a", security=SECURITY) as cluster:
         leader = await cluster.leader()
@@ -110,6 +110,7 @@ async def test_node_follows_an_unlisted_leader_only_after_its_own_leader_is_sile
                 await stub.append_entries(request)
             for _ in range(2):  # the second time as its leader
                 assert (await stub.append_entries(request, metadata=metadata)).success
+    assert "accepts Raft messages from default:new, which its log does not list" in caplog.text
 
 
 async def test_removed_node_loses_member_privileges_on_its_open_actor_stream():

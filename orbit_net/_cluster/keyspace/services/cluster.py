@@ -64,7 +64,7 @@ class ClusterService(Guarded, ClusterBase):
         self._members = members
         self.removal_objection: Callable[[NodeId], str | None] = lambda node: None
         """Returns why a member must not be removed, if it must not."""
-        self.check_operator: Callable[[], None] = lambda: None
+        self.check_operator: Callable[[], None] = guard.check_operator
         """Raises :class:`GRPCError` unless the current call may change the members."""
 
     async def member_list(self, request: MemberListRequest) -> MemberListResponse:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.auth.member_gate import check_authorized, is_member
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
 from orbit_net._cluster.keyspace.core.key_range import overlaps
 from orbit_net._cluster.keyspace.forwarding import SENT_ON
@@ -43,8 +45,11 @@ class Guard:
         self.security = security = consensus.recognition.security
         self._gate = MemberGate(consensus.node_id, consensus.recognition.lists, security)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
+        self._client_changes = LogRateLimiter(OUTAGE)
         self.protection: Protection | None = None
         """The further checks of writes, on a node with ``directory.protected``."""
+        self.before_revoke: Callable[[int], None] = lambda lease: None
+        """Called with the lease that the current call is about to revoke."""
 
     def restrict(self, prefix: bytes, allows: Callable[[Peer], bool]) -> None:
         """Reserve the keys under ``prefix`` for the peers that ``allows`` accepts, if the cluster has security."""
@@ -59,13 +64,31 @@ class Guard:
             return None
         return (
             f"etcdserver: permission denied: the keys under {prefix.decode()} hold the state of actors, and require "
-            "a node's certificate, or a call from this node's own machine"
+            f"{operator_requirement(self.security)}"
         )
 
     def check(self, key: bytes, range_end: bytes = b"") -> None:
         """Raise PERMISSION_DENIED unless the current call may read and write a range of keys."""
         if (reason := self.objection(key, range_end)) is not None:
             raise self._gate.refusal(current_call().peer, reason)
+
+    def check_operator(self) -> None:
+        """Check a change of the members on an embedded server, which by default accepts one from any client."""
+        security = self.security
+        peer = current_call().peer
+        if security is None or (security.trust_loopback and is_local(peer)):
+            return
+        if any(is_member(self._gate, peer, NodeId.parse(name)) for name in self._consensus.recognition.members):
+            return
+        if not security.trust_loopback:
+            raise self._gate.refusal(peer, f"this operation requires {operator_requirement(security)}")
+        if security.authorize is None:
+            _log.log(
+                self._client_changes.level(anyio.current_time()),
+                "the client %s is changing the Raft members, as any client may: "
+                "set ClusterSecurity(trust_loopback=False) to accept that only from members, or use authorize",
+                peer,
+            )
 
     def check_txn(self, request: TxnRequest) -> None:
         """Check the keys of a transaction, including those that it only compares."""
@@ -124,6 +147,7 @@ class Guarded(Service):
 
     def __init__(self, guard: Guard) -> None:
         self._guard = guard
+        self._cluster_tls = guard.security and guard.security.tls
 
     def _unary_unary(
         self, method: Callable[[Any], Awaitable[Any]]

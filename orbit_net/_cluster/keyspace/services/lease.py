@@ -88,6 +88,7 @@ class LeaseService(Guarded, LeaseBase):
 
     async def lease_revoke(self, request: LeaseRevokeRequest) -> LeaseRevokeResponse:
         """Revoke a lease and delete its keys."""
+        self._guard.before_revoke(request.id)
         self._check(request.id)
         return await self._route.propose(
             request, lambda channel, options: LeaseStub(channel).lease_revoke(request, **options)

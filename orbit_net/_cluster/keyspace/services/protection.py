@@ -19,6 +19,7 @@ ordinary IDs. So a lease is also protected if a node's registration key is attac
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.etcd.client import end_of
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
     from orbit_net.net import Peer
     from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest
 
+
+_log: Final = logging.getLogger("orbit_net.security")
 
 _LEASE_BITS: Final = 48
 """Random bits of a member's lease ID. A client that picks random IDs itself hits the range once in 32,768 grants."""
@@ -96,10 +99,20 @@ class Protection:
                 f"the lease {lease:x} is reserved for the cluster's nodes", "grant a lease without choosing its ID"
             )
 
+    def warn_of_revocation(self, lease: int) -> None:
+        """Log that a client revokes a node's lease. This is all that a node without ``directory.protected`` does."""
+        if lease and self._is_registered(lease) and not self.comes_from_member():
+            _log.warning(
+                "the client %s is revoking a node's lease, which deactivates that node's actors: "
+                "set directory.protected = true to prevent this",
+                current_call().peer,
+            )
+
     def _belongs_to_nodes(self, lease: int) -> bool:
-        if lease >= _FIRST_RESERVED:
-            return True
         # While the protection is being turned on node by node, some leases still have ordinary IDs.
+        return lease >= _FIRST_RESERVED or self._is_registered(lease)
+
+    def _is_registered(self, lease: int) -> bool:
         registrations = self._keyspace.versions.range(self._nodes, end_of(self._nodes))
         return any(pair.lease == lease for pair in registrations)
 
@@ -114,7 +127,8 @@ class Protection:
     def check_operator(self, action: str) -> None:
         """Check a request that changes no key, but stops the nodes' own requests if it is repeated."""
         if not self._is_operator(current_call().peer):
-            raise self._denied(f"only operators may {action}", "use a node's certificate, or call 127.0.0.1 on a node")
+            remedy = "use a node's certificate, or call 127.0.0.1 on a node that has security.trust_loopback"
+            raise self._denied(f"only operators may {action}", remedy)
 
     def comes_from_member(self) -> bool:
         """Return whether the caller is authenticated as a node of the cluster."""

@@ -124,6 +124,8 @@ class RaftFeature(Feature):
         server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
         if parts.config.directory.protected:
             server._guard.protection = _new_protection(parts, keys, operators)  # noqa: SLF001 - not public
+        elif parts.config.security is not None:
+            server._guard.before_revoke = _new_protection(parts, keys, operators).warn_of_revocation  # noqa: SLF001
         cluster = server._cluster  # noqa: SLF001 - not public
         cluster.removal_objection = lambda node: parts.members.removal_objection(node)
         cluster.check_operator = operators.check_operator  # a client that could add itself would pass as a member
