@@ -22,7 +22,7 @@ from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.node.checks import publish_checks
 from orbit_net._cluster.node.configuration.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
-from orbit_net._cluster.node.gates.client_gate import ClientGate, warn_if_unprotected
+from orbit_net._cluster.node.gates.client_gate import ClientGate, check_security, warn_if_unprotected
 from orbit_net._cluster.node.gates.join_gate import JoinGate
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
@@ -272,6 +272,7 @@ class OrbitNode(Openable):
         return self
 
     async def _open_parts(self) -> None:
+        check_security(self._parts)
         if self.config.folder is not None:
             await to_thread.run_sync(check_folder, Path(self.config.folder), NODE)
         self._links.open()

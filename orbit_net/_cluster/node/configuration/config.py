@@ -23,6 +23,7 @@ from orbit_net._cluster.node.configuration.sections import (
     TelemetrySettings,
 )
 from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE, read_settings
+from orbit_net._cluster.node.configuration.unused import unused_keys, warn
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError
@@ -106,7 +107,10 @@ class NodeConfig:
         :class:`ConfigValidationError`, which lists every error with its source location.
         """
         environment = os.environ if environment is None else environment
-        return cls.of(read_settings(file or environment.get(FILE_VARIABLE) or None, environment, given))
+        settings = read_settings(file or environment.get(FILE_VARIABLE) or None, environment, given)
+        config = cls.of(settings)
+        warn(unused_keys(settings))
+        return config
 
     @classmethod
     def of(cls, settings: Settings) -> Self:
@@ -195,6 +199,7 @@ def _section_error(section: str, text: str, settings: Mapping[str, Setting]) -> 
         if one.name in text and f"{section}.{one.name}" in KEYS
     ]
     text = text.replace(f"{kind}.", f"{section}.")
+    meant.sort(key=lambda name: not text.startswith(f"{name} "))
     text = text if text.startswith(f"{section}.") else f"{section}: {text}"
     return ConfigIssue(meant[0] if meant else section, text, _place(meant or KEYS, settings))
 
@@ -254,6 +259,12 @@ def _can_protect(protected: object, kind: str, raft: object) -> str | None:
     return "directory.protected has no effect on an external etcd: remove it, and restrict the prefix with etcd's roles"
 
 
+def _has_certificate(private_key: str | None, certificate: str | None, kind: str) -> str | None:
+    if private_key is None or certificate is not None or kind != "etcd":
+        return None
+    return "directory.private_key is set, but directory.certificate is missing"
+
+
 def _has_database(password: str | None, postgres: str | None) -> str | None:
     return None if password is None or postgres else "state.password is set, but state.postgres is missing"
 
@@ -264,6 +275,7 @@ _RULES: Final[tuple[tuple[tuple[str, ...], Callable[..., str | None]], ...]] = (
     (("node.data", "node.raft", "directory.kind"), _has_data_folder),
     (("directory.endpoints", "directory.kind"), _has_endpoints),
     (("directory.protected", "directory.kind", "node.raft"), _can_protect),
+    (("directory.private_key", "directory.certificate", "directory.kind"), _has_certificate),
     (("state.password", "state.postgres"), _has_database),
 )
 """Rules over several keys. An error is reported for the first key of its rule."""

@@ -27,6 +27,7 @@ from orbit_net._cluster.node.configuration.kinds import (
     is_secret,
 )
 from orbit_net._cluster.state import postgres_string
+from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
 from orbit_net.directory import EtcdSettings
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
@@ -60,7 +61,7 @@ class _Section:
     def __post_init__(self) -> None:
         for one in fields(self):  # type: ignore[arg-type]  # the subclasses are dataclasses
             value = getattr(self, one.name)
-            if value is None and one.default is None:
+            if value is one.default:
                 continue
             try:
                 checked = one.metadata["kind"].read(value)
@@ -198,7 +199,7 @@ class SecuritySettings(_Section):
     password: str | None = key(Secret(), "the password of an encrypted key", None)
     ca: str | None = key(FilePath(), "PEM file with the cluster's CA certificates", None)
     client_verification: Literal["none", "optional", "required"] = key(
-        Choice(("none", "optional", "required")), "whether clients must present a certificate", "none"
+        Choice(("none", "optional", "required")), "whether clients must present a certificate", UNSTATED_NONE
     )
     minimum_version: Literal["1.2", "1.3"] = key(Choice(("1.2", "1.3")), "the minimum TLS version", "1.2")
     secrets: tuple[str, ...] = key(
@@ -210,6 +211,9 @@ class SecuritySettings(_Section):
         Listing(Text("a network such as '10.1.0.0/16'", lambda text: ClusterSecurity(trusted=[text]))),
         "networks whose hosts are trusted without authentication",
         (),
+    )
+    trust_loopback: bool = key(
+        Flag(), "callers on the node's machine are operators; turn it off behind a local proxy or sidecar", default=True
     )
 
     def cluster_security(self) -> ClusterSecurity | None:
@@ -229,8 +233,20 @@ class SecuritySettings(_Section):
                 client_verification=self.client_verification,
                 minimum_version=self.minimum_version,
             )
+        elif self.client_verification == "required":
+            raise _needs_certificate("client_verification", self.client_verification)
+        elif self.minimum_version != "1.2":
+            raise _needs_certificate("minimum_version", self.minimum_version)
         secret = ClusterSecret(*self.secrets) if self.secrets else None
-        return ClusterSecurity(tls=tls, secret=secret, trusted=self.trusted)
+        return ClusterSecurity(tls=tls, secret=secret, trusted=self.trusted, trust_loopback=self.trust_loopback)
+
+
+def _needs_certificate(name: str, value: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"security.{name} is {value!r}, but without security.certificate the node would serve plaintext. Set that key "
+        f"or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, leave {name} out of it, "
+        f"and set $ORBIT_NET_SECURITY_{name.upper()} where TLS is used"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +269,7 @@ class WebSection(_Section):
     trusted_proxies: tuple[str, ...] = key(Listing(Text()), "the IP addresses or networks of reverse proxies", ())
     access_log: bool = key(Flag(), "log each web request", default=False)
     event_keepalive: float = key(Span(), "time between the keep-alives of an idle event stream", 15.0)
+    allowed_hosts: tuple[str, ...] = key(Listing(Text()), "the host names that web requests may use; default: any", ())
 
     def web_settings(self) -> WebSettings | None:
         """Return the server's web settings, or None unless they are enabled."""

@@ -56,6 +56,8 @@ class Setting:
     value: Any
     place: str = DEFAULT
     overruled: tuple[str, ...] = ()
+    ignores_variable: bool = field(default=False, compare=False)
+    """Whether the key's environment variable has another value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,9 @@ def read_settings(
         if before is None:
             found[assignment.key] = Setting(value, assignment.place)
         else:
-            found[assignment.key] = Setting(before.value, before.place, (*before.overruled, assignment.place))
+            overruled = (*before.overruled, assignment.place)
+            ignores_variable = assignment.place.startswith("$") and value != before.value
+            found[assignment.key] = Setting(before.value, before.place, overruled, ignores_variable)
     wrong_keys = {mistake.key for mistake in mistakes}
     if REQUIRED not in found and REQUIRED not in wrong_keys:
         variable = KEYS[REQUIRED].variable

@@ -11,6 +11,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import capable
+from orbit_net._cluster.node.configuration.unused import authenticates_nodes, unused_settings, warn
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._rpc.interceptors.authentication import caller_identity
 from orbit_net._rpc.interceptors.bearer import BearerToken
@@ -45,6 +46,18 @@ def _check_interceptor(authenticate: Callable[..., object]) -> None:
         raise ConfigurationError("authenticate= takes an interceptor, such as BearerAuthentication(verify)") from None
     if isinstance(authenticate, BearerToken):
         raise ConfigurationError("BearerToken is for clients: pass authenticate=BearerAuthentication(verify)")
+
+
+def check_security(parts: NodeParts) -> None:
+    """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out."""
+    config = parts.config
+    security = config.security
+    if config.directory.kind == "raft" and security and not (security.trust_loopback or authenticates_nodes(security)):
+        raise ConfigurationError(
+            "security.trust_loopback is false, so the node must authenticate to its own key space: "
+            "set security.secrets, or security.client_verification"
+        )
+    warn(unused_settings(config, serves_keyspace=config.has_raft and parts.state_machine is None))
 
 
 def warn_if_unprotected(parts: NodeParts) -> None:

@@ -13,6 +13,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.node.orbit_node import OrbitNode, service_names
+from orbit_net._tools.cli.node.demands import check_server
 from orbit_net.errors import ConfigurationError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.reflection import Reflection
@@ -110,6 +111,7 @@ def yielded(found: Any) -> Any:
 def _own_server(server: Server, web: WebSettings | None) -> Server:
     if web is not None:
         raise ConfigurationError("the application creates its own Server: pass web= to it, and omit --web")
+    check_server(has_tls=getattr(server, "tls", None) is not None)
     return server
 
 
@@ -120,6 +122,7 @@ def _server_of(found: Any, web: WebSettings | None) -> Server:
             f"{actors[0].__name__} is an actor class, and actors need a cluster node: pass a node configuration file, "
             "or set ORBIT_NET_NODE_NAME"
         )
+    check_server(has_tls=False)
     registry = HealthRegistry()
     for name in service_names(services):
         registry.set(name, ServingStatus.SERVING)

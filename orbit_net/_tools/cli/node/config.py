@@ -3,6 +3,7 @@
 import json as json_format
 import os
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from enum import Enum
@@ -15,6 +16,7 @@ from orbit_net._base.switches import check_load_control
 from orbit_net._cluster.node.configuration.keys import KEYS, PEERS, Key
 from orbit_net._cluster.node.configuration.kinds import FilePath
 from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE, Setting, Settings, read_settings
+from orbit_net._cluster.node.configuration.unused import unused_keys, unused_settings
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import Credentials
@@ -47,13 +49,16 @@ def check(file: File, *, json: Json = False) -> int:
     try:
         settings = read_settings(file, os.environ, {})
         issues = (*settings.mistakes, *_unreadable(settings), *_invalid_switches())
-        _check_certificates(NodeConfig.of(replace(settings, mistakes=issues)))
+        config = NodeConfig.of(replace(settings, mistakes=issues))
+        _check_certificates(config)
     except ConfigValidationError as error:
         if not json:
             raise
         mistakes = [{"key": one.key, "place": one.place, "text": one.text} for one in error.mistakes]
         print(json_format.dumps({"valid": False, "mistakes": mistakes}, indent=2))
         return 1
+    for text in (*unused_keys(settings), *unused_settings(config, serves_keyspace=config.has_raft)):
+        print(f"warning: {text}", file=sys.stderr)
     print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: valid")
     return 0
 
@@ -85,6 +90,8 @@ def _check_certificates(config: NodeConfig) -> None:
         try:
             if tls := getattr(getattr(config, section), "tls", None):
                 Credentials.for_client(tls)
+                if section == "security":
+                    Credentials(tls, server=True)
         except ConfigurationError as error:
             mistakes.append(ConfigIssue(section, f"{section}: {error}"))
     if mistakes:

@@ -20,11 +20,15 @@ from orbit_net.health import ServingStatus
 from orbit_net.server import serve_workers
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
 
     from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.orbit_node import OrbitNode
     from orbit_net.server import Server, WebSettings
+
+    Check = Callable[[NodeConfig], None]
+    """Raises if a node must not start with this configuration."""
 
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -42,19 +46,24 @@ def log_to_stderr(level: str = "info", form: str = "text") -> None:
     logging.basicConfig(level=level.upper(), handlers=[handler])
 
 
-async def serve_node(node: OrbitNode) -> None:
+async def serve_node(node: OrbitNode, check: Check = lambda config: None) -> None:
     """Run a node until a signal arrives, and notify systemd when it is ready and when it stops."""
+    check(node.config)
     startup = CommandStartup()
     await startup.run(_run_node, node, startup)
 
 
-async def serve_lifespan(config: NodeConfig, lifespan: AbstractAsyncContextManager[Any]) -> None:
+async def serve_lifespan(
+    config: NodeConfig, lifespan: AbstractAsyncContextManager[Any], check: Check = lambda config: None
+) -> None:
     """Run a node for the application that ``lifespan`` yields. Its resources close after the node has stopped."""
 
     async def main() -> None:
         async with lifespan as found:
             with startup.stoppable():
-                await _run_node(new_node(config, yielded(found)), startup)
+                node = new_node(config, yielded(found))
+                check(node.config)
+                await _run_node(node, startup)
 
     startup = CommandStartup()
     await startup.run(main)

@@ -16,9 +16,10 @@ import typer
 
 from orbit_net._base.extras import install_command
 from orbit_net._cluster.node.configuration.keys import KEYS, REQUIRED
-from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE
+from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE, read_settings
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, new_node
+from orbit_net._tools.cli.node.demands import check_node
 from orbit_net._tools.cli.node.program import log_to_stderr, serve_lifespan, serve_module, serve_node
 from orbit_net._tools.cli.node.reloader import exit_with_reloader, run_reloading
 from orbit_net.node import NodeConfig, OrbitNode
@@ -90,18 +91,21 @@ def run(
             raise CommandError(
                 f"{application} is an OrbitNode with its own configuration: set web there, not with --web", 2
             )
-        _serve_node(partial(serve_node, found), found.config, workers, loop, json=json)
+        check = partial(check_node, read_settings(None, os.environ, {}), None)
+        _serve_node(partial(serve_node, found, check), found.config, workers, loop, json=json)
     elif config is not None or KEYS[REQUIRED].variable in os.environ:
         given: dict[str, Any] = {} if listen is None else {"node": {"listen": listen}}
         if web:
             given["web"] = {"enabled": True, **web_options}
-        settings = NodeConfig.load(config, **given)
+        sources = read_settings(config, os.environ, given)
+        settings = NodeConfig.of(sources)
+        check = partial(check_node, sources, settings)
         found = call_factory(found, settings)
         if is_lifespan(found):
-            _serve_node(partial(serve_lifespan, settings, found), settings, workers, loop, json=json)
+            _serve_node(partial(serve_lifespan, settings, found, check), settings, workers, loop, json=json)
         else:
             node = new_node(settings, found)
-            _serve_node(partial(serve_node, node), node.config, workers, loop, json=json)
+            _serve_node(partial(serve_node, node, check), node.config, workers, loop, json=json)
     elif application is None:
         raise CommandError(
             "there is nothing to serve: give MODULE:OBJECT, or the configuration of a node with --config", 2

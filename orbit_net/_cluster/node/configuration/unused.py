@@ -1,0 +1,94 @@
+"""Finds the security settings of a node that have no effect.
+
+A setting that demands a protection which cannot be given is an error, raised where its section is built. One that is
+merely unused gets a warning, whose text comes from here.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.auth.cluster_security import includes_loopback
+from orbit_net._cluster.node.configuration.keys import KEYS
+from orbit_net._cluster.node.configuration.sources import DEFAULT
+from orbit_net._rpc.transport.security.tls import Unstated
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from orbit_net._cluster.node.configuration.config import NodeConfig
+    from orbit_net._cluster.node.configuration.sources import Settings
+    from orbit_net.security import ClusterSecurity
+
+_log: Final = logging.getLogger("orbit_net.security")
+
+_OF_ETCD: Final = ("user", "password", "ca", "certificate", "private_key")
+_OF_WEB: Final = ("allowed_hosts", "cors_origins", "cors_credentials", "internal_services", "trusted_proxies")
+SECURITY_KEYS: Final = (
+    *(name for name in KEYS if name.startswith("security.")),
+    *(f"directory.{name}" for name in (*_OF_ETCD, "protected")),
+    *(f"web.{name}" for name in _OF_WEB),
+)
+"""The keys that decide who gets access."""
+
+
+def warn(texts: Iterable[str]) -> None:
+    """Log each finding."""
+    for text in texts:
+        _log.warning("check the security settings: %s", text)
+
+
+def changed_keys(settings: Settings) -> list[str]:
+    """Return the security keys that do not have their default value."""
+    return [name for name in SECURITY_KEYS if settings.keys[name].value != KEYS[name].default]
+
+
+def unused_keys(settings: Settings) -> Iterator[str]:
+    """Describe the values that do not get from the file and the environment into a ``NodeConfig``."""
+    keys = settings.keys
+    for name in changed_keys(settings):
+        if name in ("security.password", "security.client_verification") and not keys["security.certificate"].value:
+            yield f"{name} has no effect without security.certificate: the node serves plaintext"
+        if name.startswith("web.") and keys["web.enabled"].place == DEFAULT:
+            yield f"{name} has no effect without web.enabled"
+    for name in SECURITY_KEYS:
+        if keys[name].ignores_variable:
+            yield f"${KEYS[name].variable} has no effect: {keys[name].place} sets {name}, and takes precedence"
+
+
+def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[str]:
+    """Describe the settings that a node with this configuration does not use, or that another one defeats."""
+    directory = config.directory
+    for name in _OF_ETCD:
+        if getattr(directory, name) is not None and directory.kind != "etcd":
+            yield f"directory.{name} applies only to an external etcd; the node's own port is set up in [security]"
+    if directory.protected and not serves_keyspace:
+        yield "directory.protected has no effect: this node serves no key space"
+    elif directory.protected and config.security is None:
+        yield "directory.protected needs [security]: the node will not start unless the program adds it"
+    if config.security is not None:
+        yield from _unused_security(config, config.security)
+
+
+def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
+    tls = security.tls
+    if not authenticates_nodes(security):
+        if tls is not None and tls.ca is not None and isinstance(tls.client_verification, Unstated):
+            yield "security.ca verifies no client, so anyone is admitted: set security.client_verification"
+        if security.allow is not None:
+            yield "ClusterSecurity.allow has no effect: no peer can authenticate as a node"
+    if security.identify is not None and security.trusted:
+        yield "security.trusted admits no node, because ClusterSecurity.identify alone decides"
+    has_local_proxy = config.web is not None and includes_loopback(config.web.trusted_proxies)
+    if has_local_proxy and security.trust_loopback and security.authorize is None:
+        yield (
+            "web.trusted_proxies names a proxy on this machine, whose clients all count as operators: "
+            "set security.trust_loopback = false"
+        )
+
+
+def authenticates_nodes(security: ClusterSecurity) -> bool:
+    """Return whether a caller has any means to authenticate as a node."""
+    requests_certificates = security.tls is not None and security.tls.client_verification != "none"
+    return bool(requests_certificates or security.secret or security.identify or security.trusted)

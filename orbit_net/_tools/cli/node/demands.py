@@ -1,0 +1,74 @@
+"""Checks that the server or node which ``orbit-net serve`` runs has the security that its file and variables demand.
+
+A plain server reads no configuration, and an application may build its own node from another one.
+"""
+
+from __future__ import annotations
+
+import os
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._cluster.node.configuration.keys import KEYS
+from orbit_net._cluster.node.configuration.sources import read_settings
+from orbit_net._cluster.node.configuration.unused import SECURITY_KEYS, changed_keys, unused_keys, warn
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.node.configuration.config import NodeConfig
+    from orbit_net._cluster.node.configuration.sources import Settings
+
+_OF_TLS: Final = ("certificate", "private_key", "password", "ca", "client_verification", "minimum_version")
+_ATTRIBUTES: Final = {
+    "security.secrets": "security.secret",
+    **{f"security.{name}": f"security.tls.{name}" for name in _OF_TLS},
+}
+"""The attribute of ``NodeConfig`` for each key that has another name there."""
+
+
+def check_server(*, has_tls: bool) -> None:
+    """Raise :class:`ConfigurationError` if variables demand TLS of a plain server without it. Warn of the others."""
+    settings = read_settings(None, os.environ, {})
+    invalid = [mistake.key for mistake in settings.mistakes if mistake.key in SECURITY_KEYS]
+    for name in (*changed_keys(settings), *invalid):
+        text = f"${KEYS[name].variable} applies only to a cluster node"
+        if not has_tls and _demands_tls(name, settings):
+            raise ConfigurationError(
+                f"{text}, and this server would serve plaintext: set $ORBIT_NET_NODE_NAME, pass --config, "
+                "or let the application create a Server with tls="
+            )
+        warn([text])
+
+
+def check_node(settings: Settings, loaded: NodeConfig | None, used: NodeConfig) -> None:
+    """Raise :class:`ConfigurationError` if a node lacks the protection that ``settings`` demand. Warn of unused keys.
+
+    ``loaded`` is the configuration that the command has built from ``settings``, and ``used`` is the node's.
+    """
+    if loaded is not None:
+        warn(unused_keys(settings))
+    security = used.security
+    for name in changed_keys(settings):
+        if _is_set(name, used) or (loaded is not None and not _is_set(name, loaded)):
+            continue
+        text = f"{name} ({settings.keys[name].place}) has no effect: the application builds its OrbitNode without it"
+        if security is None:
+            is_open = name.startswith("security.")
+        else:
+            is_open = security.tls is None and _demands_tls(name, settings)
+        if is_open:
+            raise ConfigurationError(f"{text}; use a factory that takes the NodeConfig, or remove the setting")
+        warn([text])
+
+
+def _demands_tls(name: str, settings: Settings) -> bool:
+    if name == "security.client_verification":
+        return bool(settings.keys[name].value != "optional")
+    return name in ("security.certificate", "security.private_key", "security.minimum_version")
+
+
+def _is_set(name: str, config: NodeConfig) -> bool:
+    try:
+        return attrgetter(_ATTRIBUTES.get(name, name))(config) not in (None, KEYS[name].default)
+    except AttributeError:  # its section is None
+        return False
