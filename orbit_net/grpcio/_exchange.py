@@ -120,7 +120,7 @@ class Method:
         try:
             run = run_serializer if len(data) <= SMALL else run_deserializer
             return run(self._response_deserializer, data)
-        except Exception as error:  # from application code
+        except Exception as error:  # noqa: BLE001 - from application code
             self._report_invalid_response(error)
             return None
 
@@ -130,7 +130,7 @@ class Method:
             return data
         try:
             return (yield from deserializer_steps(self._response_deserializer, data))
-        except Exception as error:  # from application code
+        except Exception as error:  # noqa: BLE001 - from application code
             self._report_invalid_response(error)
             return None
 
