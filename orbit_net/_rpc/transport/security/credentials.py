@@ -504,6 +504,8 @@ class _ReadyContext(Credentials):
         # For each connection, as httpx does, which may use the same context.
         self._given.set_alpn_protocols(alpn)
         choose = getattr(self._given, "sni_callback", None) if self._server else None
+        if not callable(choose):  # PyPy returns an object that holds the function
+            choose = getattr(choose, "callback", None)
         if isinstance(choose, _AlpnAfterSni):
             choose.alpn = alpn
         elif choose is not None:
