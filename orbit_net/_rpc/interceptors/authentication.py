@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import re
-from contextvars import ContextVar
 from inspect import isawaitable, iscoroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -14,6 +13,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.contracts import discard, is_error, is_pending, starts_with_false, warn_of_unclear_result
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
+from orbit_net._rpc.call_variables import caller_identity
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.interceptor")
 _METHOD_PATH: Final = re.compile(r"/[^*]+/[^/*]+")
 
-caller_identity: ContextVar[Any] = ContextVar("orbit_net_identity")
-
 
 def current_identity() -> Any:
     """Return the caller's identity, as :class:`BearerAuthentication`'s ``verify`` returned it for the current call.
@@ -36,10 +34,10 @@ def current_identity() -> Any:
     On a node with ``authenticate``, the identity of a peer is its ``NodeId``. Raises :class:`LocalProtocolError`
     outside an authenticated call.
     """
-    try:
-        return caller_identity.get()
-    except LookupError:
-        raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified") from None
+    identity = caller_identity.get()
+    if identity is None:
+        raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified")
+    return identity
 
 
 @set_module("orbit_net.interceptors")

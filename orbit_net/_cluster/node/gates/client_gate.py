@@ -13,7 +13,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import capable
 from orbit_net._cluster.node.configuration.unused import authenticates_nodes, unused_settings, warn
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
-from orbit_net._rpc.interceptors.authentication import caller_identity
+from orbit_net._rpc.call_variables import caller_identity
 from orbit_net._rpc.interceptors.bearer import BearerToken
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net.errors import ConfigurationError

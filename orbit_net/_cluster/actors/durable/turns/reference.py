@@ -18,7 +18,7 @@ from orbit_net._cluster.actors.links.call_order import Line, Place, placed_invoc
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
 from orbit_net._cluster.actors.reply_to import BLOCKED, SETTLED, STALE
 from orbit_net._cluster.model.message import DurableInvocation, new_invocation
-from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.deadline import binding_deadline
 from orbit_net.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -146,7 +146,7 @@ class DurableRef(ActorRef):
                     attempts += 1
                     delay = node.settings().backoff.delay(attempts, self._host.random)
                     limit = node.settings().timeout if self.timeout is None else self.timeout
-                    timeout = min(started + limit, inherited_deadline.get() or inf) - anyio.current_time() - delay
+                    timeout = min(started + limit, binding_deadline() or inf) - anyio.current_time() - delay
                     lost = isinstance(error, ConnectionLost)
                     stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
                     blocked += str(error) == BLOCKED  # once may be a paused process

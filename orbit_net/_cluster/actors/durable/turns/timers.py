@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.actors.durable.header import Header
     from orbit_net._cluster.actors.durable.turns.host import Host
+    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net.model import AddressableReference, Content, Invocation, NodeId
 
 _RETRY: Final = 0.25
@@ -24,7 +25,7 @@ _RETRY: Final = 0.25
 class Tick:
     """One timer. It is also the recipient of its turns' responses, which it uses to schedule the next."""
 
-    __slots__ = ("_cancel", "_every", "_host", "_queue", "_stop", "invocation", "wanted")
+    __slots__ = ("_cancel", "_every", "_host", "_queue", "_stop", "call_variables", "invocation", "wanted")
 
     until = inf
 
@@ -37,6 +38,7 @@ class Tick:
         stop: Callable[[], None],
     ) -> None:
         self.invocation = invocation
+        self.call_variables: CallVariables = None
         self.wanted = True
         self._host = host
         self._every = every
@@ -81,12 +83,22 @@ class ActorTimers:
     def __len__(self) -> int:
         return len(self._ticks)
 
-    def start(self, name: str, method: str, arguments: str, header: Header, after: float, every: float | None) -> None:
-        """Start or replace a timer."""
+    def start(
+        self,
+        name: str,
+        method: str,
+        arguments: str,
+        header: Header,
+        after: float,
+        every: float | None,
+        variables: CallVariables,
+    ) -> None:
+        """Start or replace a timer. Its ticks run with the ``variables`` of the call that has set it."""
         self.cancel(name)
         if self._queue is not None:
             invocation = DurableInvocation(self._reference, method, arguments, header=header.text())
             tick = Tick(self._host, invocation, every, self._queue, lambda: self.cancel(name))
+            tick.call_variables = variables
             self._ticks[name] = tick
             tick.schedule(after)
 

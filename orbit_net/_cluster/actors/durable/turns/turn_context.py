@@ -20,6 +20,7 @@ from orbit_net._cluster.actors.durable.records.fingerprint import Fingerprint
 from orbit_net._cluster.actors.durable.records.reminders import Reminder
 from orbit_net._cluster.actors.failure import failure_of
 from orbit_net._cluster.state.ids import id_of
+from orbit_net._rpc.call_variables import capture
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -228,7 +229,7 @@ class TurnContext(WaitChain):
         """Start a timer once the turn is saved."""
         given, tags = self._scheduled(method, arguments)
         header = Header(tags=stored_json(tags))
-        self.effects.append(partial(self.owner.timers.start, name, method, given, header, after, every))
+        self.effects.append(partial(self.owner.timers.start, name, method, given, header, after, every, capture()))
 
     def set_reminder(
         self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, is_relative: bool
