@@ -133,6 +133,7 @@ class TransactionService(TransactionServiceBase):
             implements("participants", participants, "a ParticipantRegistry or DurableParticipants", _PARTICIPANTS)
         self.participants: Participants = ParticipantRegistry() if participants is None else participants
         self.coordinator = coordinator
+        self._cluster_tls = security and security.tls
         self.exposed = None if security is not None else _EXPOSED
         self.gate = TransactionGate(node_id, resolver, security, sender)
         self._sender = sender

@@ -94,6 +94,7 @@ class OrbitConnectionService(ConnectionServiceBase):
     ) -> None:
         instance("security", security, ClusterSecurity)
         whole("max_unanswered", max_unanswered, 1)
+        self._cluster_tls = security and security.tls
         self.exposed = None if security is not None else _EXPOSED
         """The warning that a server logs if unauthenticated peers can reach this service, or None."""
         self._node_id = node_id
