@@ -22,7 +22,6 @@ import betterproto2
 from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.actors.actor_type import StoredAs, name_of
 from orbit_net._cluster.actors.durable.encoding.attributes import is_kept, shared_attributes
-from orbit_net._cluster.actors.durable.encoding.clock_defaults import reads_clock
 from orbit_net._cluster.actors.durable.encoding.compiled import compiled
 from orbit_net._cluster.actors.durable.encoding.conversion import (
     IGNORE_UNKNOWN,
@@ -180,7 +179,6 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
     layout = Layout(kind, name_of(kind), tuple(keys.values()), _defaults(fields, keys, makers))
     read = _object_reader(layout, fields, keys, [one.name for one in declared if one.init and one.name not in makers])
     later = [one.name for one in declared if not one.init]
-    from_clock = {keys[one.name] for one in declared if stored and reads_clock(one.default_factory)}
     writers = [(name, keys[name], f".{name}", one.plain, one.encode) for name, one in fields.items()]
     names, has_dict = frozenset(fields), any("__dict__" in vars(one) for one in kind.__mro__)
     shared = shared_attributes(kind) if stored else {}
@@ -233,8 +231,6 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
                 vars(made)[name] = deepcopy(shared[name])
         if (active := visitor.get()) is not None:
             active.decoded(layout, made, unknown)
-            if from_clock and not from_clock <= value.keys():
-                active.read_clock()
         return made
 
     general = Converter(encode, decode, layout=layout)

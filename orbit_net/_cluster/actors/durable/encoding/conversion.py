@@ -71,9 +71,6 @@ class Visitor:
     def encoded(self, layout: Layout, value: Any, written: Any) -> None:
         """Receive an object and its JSON, which may be changed in place."""
 
-    def read_clock(self) -> None:
-        """Record that a missing field has got its default from the clock."""
-
     def decimal_text(self, value: Decimal) -> str:
         """Return the JSON string of a finite ``Decimal``."""
         return str(value)

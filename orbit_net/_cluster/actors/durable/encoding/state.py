@@ -20,7 +20,6 @@ from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._cluster.actors.durable.encoding import tags
 from orbit_net._cluster.actors.durable.encoding.assignments import Watch
 from orbit_net._cluster.actors.durable.encoding.attributes import Derived, derived
-from orbit_net._cluster.actors.durable.encoding.clock_defaults import reads_clock
 from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch, below, visiting, within
 from orbit_net._cluster.actors.durable.encoding.unknown_fields import UnknownFields
 from orbit_net._cluster.actors.durable.encoding.values import Converters
@@ -46,7 +45,7 @@ class Defaults(Enum):
     CONSTANT = auto()
     """They are saved by the first turn that changes or assigns anything."""
     GENERATED = auto()
-    """They vary, like a new UUID or today's date, so the first turn that sees them saves them."""
+    """They differ each time, like a new UUID, so the first turn that sees them saves them."""
 
 
 COMPLETE: Final = Defaults.NONE
@@ -97,7 +96,6 @@ class StateCodec:
         self._default = self._write_new(kind())
         self._generates = any(self._write_new(kind()) != self._default for _ in range(_SAMPLES))
         """Whether two default states have ever differed."""
-        self._reads_clock = reads_clock(kind)
         self._reported: set[str] = set()
 
     def write(self, state: Any, unknown: UnknownFields | None = None, original: Any = None) -> StoredState:
@@ -137,8 +135,6 @@ class StateCodec:
     def default(self) -> StoredState:
         """Return the state of an actor that has none stored."""
         text, tree, _ = self._write_new(self._kind())
-        if self._reads_clock:
-            return StoredState(text, tree, Defaults.GENERATED)
         if not self._generates and (text != self._default.text or tree != self._default.tags):
             self._generates = True
             line = (
@@ -155,7 +151,7 @@ class StateCodec:
             is_complete = stored.text == write_unicode_json(data)
         except (TypeError, ValueError):  # from upgrade_state
             is_complete = False
-        if is_complete or stored.defaults is Defaults.GENERATED:
+        if is_complete:
             return stored
         samples = min(_SAMPLES, 1 + _SAMPLED // len(stored.text)) if self._generates else 1
         is_constant = all(stored == self._rewritten(data) for _ in range(samples))
@@ -172,8 +168,7 @@ class StateCodec:
             if self._is_new(name):
                 text = "the stored state of %s has the unknown field %s, which is kept as it is"
                 _log.warning(text, self._actor_name, name)
-        stored = self.write_derived(Derived(unknown.objects), state, unknown, state)
-        return stored._replace(defaults=Defaults.GENERATED) if unknown.has_read_clock else stored
+        return self.write_derived(Derived(unknown.objects), state, unknown, state)
 
     def _write_new(self, state: Any) -> StoredState:
         """Write a state that only constructors have touched."""

@@ -49,10 +49,9 @@ class _Kept(NamedTuple):
 class UnknownFields(Visitor):
     """The objects that one turn has read, with their unknown fields."""
 
-    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown", "has_read_clock")
+    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown")
 
     def __init__(self) -> None:
-        self.has_read_clock = False
         self._objects: dict[int, Any] = {}
         self._unknown: dict[int | bytes, _Kept] = {}
         """By the identity of the object, and for Google's messages also by marker."""
@@ -91,10 +90,6 @@ class UnknownFields(Visitor):
                 )
         elif unknown is not None:
             self._keep(_Kept(value, layout.kind, unknown), value)
-
-    def read_clock(self) -> None:
-        """Record that a missing field has got its default from the clock."""
-        self.has_read_clock = True
 
     def _keep(self, kept: _Kept, owner: Any) -> None:
         self._unknown[id(owner)] = kept._replace(owner=owner)
