@@ -110,7 +110,7 @@ def test_requirement_admits_both_minor_versions_of_betterproto2():
 
 @dataclass(eq=False, repr=False)
 class Team(betterproto2.Message):
-    user_ids: "list[int]" = betterproto2.field(1, "int32", repeated=True)
+    user_id: "list[int]" = betterproto2.field(1, "int32", repeated=True)
 
 
 class DerivedTeam(Team):
@@ -121,14 +121,16 @@ class DerivedTeam(Team):
 @pytest.mark.parametrize(
     ("cls", "document", "expected", "warnings"),
     [
-        (Team, {"userIds": [1]}, [1], 0),
-        (Team, {"user_ids": [1]}, [1], 0),
-        (Team, {"userIDs": [1]}, [1], 1),
-        (Team, {"userIDs": [1] * 20_000}, [1] * 20_000, 1),
-        (Team, {"userIds": [1], "userIDs": [2]}, [1], 1),
-        (Team, {"members": [1]}, [], 1),
-        (DerivedTeam, {"userIds": [1]}, [1], 0),
-        (DerivedTeam, {"members": [1]}, [], 1),
+        (Team, {"userId": [1]}, [1], 0),
+        (Team, {"user_id": [1]}, [1], 0),
+        (Team, {"userID": [1]}, [1], 1),
+        (Team, {"userID": [1] * 20_000}, [1] * 20_000, 1),
+        (Team, {"userId": [1], "userID": [2]}, [1], 1),
+        (Team, {"userid": "a"}, [], 0),
+        (Team, {"USER_ID": "a", "user-id": "a", "members": [1]}, [], 0),
+        (DerivedTeam, {"userID": [1]}, [1], 1),
+        (DerivedTeam, {"userId": [1]}, [1], 0),
+        (DerivedTeam, {"userid": "a"}, [], 0),
     ],
 )
 def test_json_name_that_a_plugins_class_lacks_is_matched_and_logged(
@@ -138,10 +140,15 @@ def test_json_name_that_a_plugins_class_lacks_is_matched_and_logged(
     data = json.dumps(document).encode()
     for _ in range(2):
         team = drain(JsonCodec()._decode_steps(data, cls)) if in_steps else JsonCodec().decode(data, cls)
-        assert team.user_ids == expected
-    assert caplog.text.count("has no field with the JSON name") == warnings
+        assert team.user_id == expected
+    assert caplog.text.count("under another name") == warnings
 
 
 def test_generated_class_ignores_another_spelling_silently(caplog):
     assert JsonCodec().decode(b'{"TOKEN": "a"}', Ours) == Ours()
     assert not caplog.records
+
+
+def test_names_are_converted_as_by_betterproto2s_plugin():
+    names = {"userIDs": "user_i_ds", "sha256ID": "sha_256_id", "sha256": "sha256", "From": "from_", "a_ID": "a_ID"}
+    assert {name: plugin_names.python_name(name) for name in names} == names
