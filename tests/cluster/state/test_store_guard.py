@@ -43,6 +43,7 @@ one_loop = pytest.mark.parametrize("anyio_backend", ["trio"])  # the commands ru
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
     monkeypatch.setattr(store_guard, "_INTERVAL", 0.05)
+    monkeypatch.setattr(store_guard, "_RECORD_TIMEOUT", HANG)
     monkeypatch.setattr("orbit_net._tools.cli.actors.state._NOTICE", 0)
 
 
@@ -468,6 +469,19 @@ async def test_running_node_records_its_last_save_and_ignores_a_damaged_record(s
     async with running(file) as node:
         await wallet(node).deposit(1)
         await until(lambda: recorded_save(folder, recorded_identity(folder)) == ("Wallet/ann", 2))
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
+async def test_node_stops_although_the_record_of_its_last_save_hangs(stores, monkeypatch):
+    released = threading.Event()
+    finished = []
+    monkeypatch.setattr(store_guard, "_RECORD_TIMEOUT", 0.05)
+    monkeypatch.setattr(store_guard, "record_save", lambda *_: finished.append(released.wait(HANG)))
+    try:
+        await deposit(stores.config("sqlite"), 100)
+        assert not finished
+    finally:
+        released.set()
 
 
 # --- health ------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from orbit_net._cluster.node.store.guard import StoreHealth
+from orbit_net._cluster.node.store.record import record_save, recorded_save
 from orbit_net._cluster.node.store.rules import Outage, StoreClaim, WrongStore, check_peers, check_record, next_outage
 from orbit_net._cluster.state.identity import Identity, decode_identity
 from orbit_net.errors import StorageError
@@ -12,6 +13,19 @@ from orbit_net.model import NodeId
 
 STORED = (Path(__file__).parents[2] / "releases" / "data" / "store-1.json").read_bytes()
 X, Y = "a" * 16, "b" * 16
+
+
+def test_last_save_format_1_is_read_and_written(tmp_path):
+    stored = (Path(__file__).parents[2] / "releases" / "data" / "last-save-1.json").read_bytes()
+    identity = decode_identity(STORED, "f")
+    file = tmp_path / "last-save.json"
+    record_save(tmp_path, identity, "Wallet/ann", 3)
+    assert file.read_bytes() == stored
+    assert recorded_save(tmp_path, identity) == ("Wallet/ann", 3)
+    assert recorded_save(tmp_path, Identity(identity.id, 8)) is None
+    assert recorded_save(tmp_path, Identity(X, 7)) is None
+    file.write_bytes(stored.replace(b'"format":1', b'"format":2'))
+    assert recorded_save(tmp_path, identity) is None
 
 
 def test_store_identity_format_1_is_read_and_written():

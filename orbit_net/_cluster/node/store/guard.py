@@ -19,6 +19,7 @@ if the failover has lost that save.
 from __future__ import annotations
 
 import logging
+import threading
 from collections import deque
 from contextlib import suppress
 from dataclasses import replace
@@ -32,7 +33,7 @@ from anyio import to_thread
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.aio.threads import run_apart, run_to_completion
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.node.store.record import record_identity, record_save, recorded_identity, recorded_save
@@ -61,6 +62,8 @@ _PEER_INTERVAL: Final = 60.0
 """Seconds between two comparisons with the peers while the node serves."""
 _RECORD_INTERVAL: Final = 10.0
 """Seconds between two records of the latest save. Each costs two fsyncs, and a crash forgets the saves since."""
+_RECORD_TIMEOUT: Final = 2.0
+"""Seconds for which a stop waits for that record: enough for a busy disk, and a hung one must not prevent the stop."""
 _SAVES: Final = 4
 """The latest saves that are witnesses. Concurrent batches are not acknowledged in the order of the store's log."""
 _CONFLICTS: Final = 32
@@ -119,6 +122,8 @@ class StoreGuard:
         self._expected: deque[tuple[str, int]] = deque(maxlen=_CONFLICTS)
         self._verified: list[tuple[str, int]] = []
         self._recorded_save: tuple[str, int] | None = None
+        self._writing_save = threading.Lock()
+        """A cancelled write continues in its thread, so the next one must wait for it."""
         # The test write.
         self._must_write = False
         self._unwritable: str | None = None
@@ -275,7 +280,7 @@ class StoreGuard:
                 await anyio.sleep(_RECORD_INTERVAL)
                 await self._record_save(folder)
         except anyio.get_cancelled_exc_class():
-            with anyio.CancelScope(shield=True):
+            with anyio.move_on_after(_RECORD_TIMEOUT, shield=True):
                 await self._record_save(folder)
             raise
 
@@ -284,8 +289,14 @@ class StoreGuard:
         if not saves or saves[-1] == self._recorded_save or self._recorded is None:
             return
         latest = saves[-1]
+        identity = self._recorded
+
+        def write() -> None:
+            with self._writing_save:
+                record_save(folder, identity, *latest)
+
         try:
-            await run_to_completion(record_save, folder, self._recorded, *latest)
+            await run_apart(write)
         except OSError as error:
             _log.warning("%s failed to record its latest save: %s", self._node, error)
         self._recorded_save = latest

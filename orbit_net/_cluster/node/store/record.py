@@ -52,15 +52,21 @@ def record_identity(folder: Path, identity: Identity | None) -> None:
 
 
 def recorded_save(folder: Path, identity: Identity) -> tuple[str, int] | None:
-    """Return the actor and version of the latest save. The file is only evidence, so an unreadable one is ignored."""
+    """Return the actor and version of the latest save. A damaged or newer file is ignored: it is only evidence."""
     with suppress(OSError, ValueError):
         match read_json((folder / _LAST_SAVE).read_text("utf-8")):
-            case {"id": identity.id, "generation": identity.generation, "actor": str(actor), "version": int(version)}:
+            case {
+                "format": 1,
+                "id": identity.id,
+                "generation": identity.generation,
+                "actor": str(actor),
+                "version": int(version),
+            }:
                 return actor, version
     return None
 
 
 def record_save(folder: Path, identity: Identity, actor: str, version: int) -> None:
     """Record the latest save durably. Raises :class:`OSError`."""
-    fields = {"id": identity.id, "generation": identity.generation, "actor": actor, "version": version}
+    fields = {"format": 1, "id": identity.id, "generation": identity.generation, "actor": actor, "version": version}
     LogDirectory(folder, LocalFiles()).replace(_LAST_SAVE, write_json(fields).encode())
