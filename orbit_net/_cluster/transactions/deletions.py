@@ -50,12 +50,12 @@ class DeletionReview:
 
 
 def _may_return_nothing(function: Any) -> bool:
-    """Return whether a function has a bare ``return`` or can reach its end. Without its source, assume that it can."""
+    """Return whether a function has a bare ``return`` or can reach its end. Without its source, return False."""
     try:
         source = inspect.getsource(function)
         tree = ast.parse(f"if True:\n{source}" if source[0].isspace() else source)
     except Exception:  # noqa: BLE001 - the file may be missing, or may have changed since the import
-        return True
+        return False
     definition = next((node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)), None)
     if definition is None:  # a lambda
         return False
@@ -66,6 +66,8 @@ def _may_return_nothing(function: Any) -> bool:
 def _may_reach_end(block: Sequence[ast.stmt]) -> bool:
     match block[-1] if block else None:
         case ast.Return() | ast.Raise():
+            return False
+        case ast.Expr(ast.Call(ast.Name("assert_never") | ast.Attribute(attr="assert_never"))):
             return False
         case ast.If(body=body, orelse=otherwise):
             branches = [body, otherwise]

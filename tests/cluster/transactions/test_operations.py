@@ -1,6 +1,8 @@
 """A participant that forgets to return its state votes no, and one that deletes it on purpose votes yes."""
 
+from functools import partial
 from types import SimpleNamespace
+from typing import assert_never
 
 import pytest
 
@@ -172,6 +174,17 @@ class Exhaustive(Misspelt):
             raise ValueError from None
 
 
+class Typed(Misspelt):
+    def apply(self, state, operation):
+        if operation.operation_type == "close":
+            return None  # noqa: RET501
+        assert_never(operation.operation_type)
+
+
+class Sourceless(Misspelt):
+    apply = staticmethod(partial(Typed.apply, None))
+
+
 class Stateless(Forgetful):
     def initial(self, actor):
         return None
@@ -192,6 +205,8 @@ class Large(Account):
         (Forgetful, ["credit"], None),
         (Stateless, ["close"], None),
         (Account, ["close"], None),
+        (Typed, ["close"], None),
+        (Sourceless, ["close"], None),
         (Exhaustive, ["close"], None),
     ],
 )
