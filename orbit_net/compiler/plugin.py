@@ -109,14 +109,20 @@ def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Par
 
 def _warn_of_own_files(names: Iterable[str]) -> None:
     """Name a hand-written file that the output may replace. Its folder is only a guess, so this is no error."""
-    # A name without a package, such as __init__.py, would match in any project.
-    patterns = [folder + name for name in names if "/" in name for folder in _LIKELY_FOLDERS]
-    for pattern in patterns:
+    for name in names:
+        if "/" not in name:  # such as __init__.py, which would match in any project
+            continue
         with suppress(OSError):
-            for path in Path().glob(pattern):
-                text = path.read_text("utf-8", errors="replace")
-                if text.strip() and not is_generated(text):
-                    sys.stderr.write(
-                        f"protoc-gen-orbit_net: warning: {printable(str(path))} is not generated, and is overwritten "
-                        "if it is part of the output; add the option out=DIR, which protects your files\n"
-                    )
+            for path in _files_at_risk(name):
+                sys.stderr.write(
+                    f"protoc-gen-orbit_net: warning: {printable(str(path))} is not generated, and is overwritten "
+                    "if it is part of the output; add the option out=DIR, which protects your files\n"
+                )
+
+
+def _files_at_risk(name: str) -> list[Path]:
+    paths = [path for folder in _LIKELY_FOLDERS for path in Path().glob(folder + name)]
+    texts = {path: path.read_text("utf-8", errors="replace") for path in paths}
+    if any(map(is_generated, texts.values())):  # an earlier run shows where the output goes
+        return []
+    return [path for path, text in texts.items() if text.strip()]

@@ -187,3 +187,7 @@ def test_plugin_without_out_warns_only_of_a_hand_written_file(
         path.write_text(text, "utf-8")
         assert not _generate(_file("M"), parameter="messages").error
         assert (f"{path} is not generated" in capsys.readouterr().err) == warns
+    Path("earlier", "a").mkdir(parents=True)
+    Path("earlier", "a", "__init__.py").write_text(generated.content, "utf-8")
+    assert not _generate(_file("M"), parameter="messages").error
+    assert not capsys.readouterr().err
