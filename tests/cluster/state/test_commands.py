@@ -197,6 +197,14 @@ class Customer(Actor[Contact]):
 
 
 @pytest.mark.slow
+async def test_put_does_not_take_the_other_name_of_a_protobuf_field_for_an_omission(run):
+    async with single(classes=(Customer,)) as node:
+        for revision, name in enumerate(["modRevision", "mod_revision", "modRevision"], 1):
+            await run(node, "state put", "Customer/a", json.dumps({"state": {"entry": {name: revision}}}))
+            assert "omits" not in run.errors
+
+
+@pytest.mark.slow
 async def test_put_warns_of_each_nested_value_that_an_omission_resets(run):
     rome = {"city": "Rome", "floor": 2}
     oslo = {"city": "Oslo"}

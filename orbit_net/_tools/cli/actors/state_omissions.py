@@ -8,16 +8,19 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from orbit_net._rpc.codec.fields import camel_case
+
 
 def lost_fields(before: Any, given: Any, after: Any, path: str = "state") -> Iterator[str]:
     """Yield the paths that the ``given`` state lacks, and whose values differ ``before`` and ``after`` the put."""
     if isinstance(before, dict) and isinstance(given, dict) and isinstance(after, dict):
         if before.get("$type") != after.get("$type"):
             return
+        json_names = set(map(camel_case, given))  # ProtoJSON accepts two names for a field
         for name, old in before.items():
             if name in given:
                 yield from lost_fields(old, given[name], after.get(name), f"{path}.{name}")
-            elif after.get(name) != old:
+            elif after.get(name) != old and camel_case(name) not in json_names:
                 yield f"{path}.{name}"
     elif isinstance(before, list) and isinstance(given, list) and isinstance(after, list):
         # Items may have moved, so the changed ones are paired in their order.
