@@ -465,7 +465,7 @@ async def test_running_node_records_its_last_save_and_ignores_a_damaged_record(s
     file = stores.config("sqlite")
     folder = stores.folder / "a"
     await deposit(file, 100)
-    (folder / "last-save.json").write_bytes(b"\xff{")
+    (folder / ".last-save.json").write_bytes(b"\xff{")
     async with running(file) as node:
         await wallet(node).deposit(1)
         await until(lambda: recorded_save(folder, recorded_identity(folder)) == ("Wallet/ann", 2))

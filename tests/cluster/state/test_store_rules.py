@@ -8,6 +8,7 @@ from orbit_net._cluster.node.store.guard import StoreHealth
 from orbit_net._cluster.node.store.record import record_save, recorded_save
 from orbit_net._cluster.node.store.rules import Outage, StoreClaim, WrongStore, check_peers, check_record, next_outage
 from orbit_net._cluster.state.identity import Identity, decode_identity
+from orbit_net._cluster.wal.folders import NODE, check_folder
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 
@@ -18,9 +19,10 @@ X, Y = "a" * 16, "b" * 16
 def test_last_save_format_1_is_read_and_written(tmp_path):
     stored = (Path(__file__).parents[2] / "releases" / "data" / "last-save-1.json").read_bytes()
     identity = decode_identity(STORED, "f")
-    file = tmp_path / "last-save.json"
+    file = tmp_path / ".last-save.json"
     record_save(tmp_path, identity, "Wallet/ann", 3)
     assert file.read_bytes() == stored
+    check_folder(tmp_path, NODE)
     assert recorded_save(tmp_path, identity) == ("Wallet/ann", 3)
     assert recorded_save(tmp_path, Identity(identity.id, 8)) is None
     assert recorded_save(tmp_path, Identity(X, 7)) is None

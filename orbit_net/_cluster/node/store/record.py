@@ -1,6 +1,6 @@
 """A node's records of its state store, in its data folder. Blocking.
 
-``store.json`` has the store's identity. ``last-save.json`` has the node's latest save in that identity's generation. A
+``store.json`` has the store's identity. ``.last-save.json`` has the node's latest save in that identity's generation. A
 later generation makes that file obsolete: a store that has lost the save has lost the generation too.
 """
 
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.state.identity import Identity
 
 _FILE: Final = "store.json"
-_LAST_SAVE: Final = "last-save.json"
+_LAST_SAVE: Final = ".last-save.json"
+"""Hidden, because earlier releases may reject a data folder with any other unknown name."""
 
 
 def has_recorded_identity(folder: Path) -> bool:
