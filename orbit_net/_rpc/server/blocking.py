@@ -7,6 +7,7 @@ import re
 from collections.abc import Generator, Iterable, Iterator
 from functools import partial
 from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, unwrap
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 
 import anyio
@@ -35,8 +36,10 @@ _ASYNC_TYPE: Final = re.compile(r"\b(Awaitable|Coroutine|Async(Iter|Gen))|\b(Fut
 _BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search
 _NO_LOOP: Final = re.compile(r"no (running|current) event loop|async(hronous)? (context|event loop)").search
 """The errors of asyncio, trio, anyio and sniffio for a call outside their event loop."""
-_LOOP_IN_USE: Final = re.compile(r"event loop is already running").search
-"""The error of asyncio for ``run_until_complete`` inside its event loop."""
+_LOOP_IN_USE: Final = re.compile(r"event loop is already running|called from a running event loop").search
+"""The errors of asyncio for ``run_until_complete`` and ``run`` inside its event loop."""
+_STALL: Final = 0.02
+"""Seconds on the event loop that show a method to be blocking code. A wait for the GIL or a CPU is usually shorter."""
 
 
 @overload
@@ -96,9 +99,23 @@ class PlainMethod:
       warning. That is how ``return loop.run_in_executor(...)`` keeps working.
 
     Until then, the guess follows the latest result.
+
+    A decision for the loop may rest on an untypical call, such as one that initialises a library. So a method that
+    then stalls the loop, or fails because it cannot block there, gets one trial in threads. The trial lasts until the
+    method needs the loop again, which repeats that call too. Slow work before the first failure does not count as a
+    stall, because a trial would do that work twice.
     """
 
-    __slots__ = ("_blocks", "_client_streaming", "_is_decided", "_looks_async", "_method", "_server_streaming")
+    __slots__ = (
+        "_blocks",
+        "_client_streaming",
+        "_has_had_trial",
+        "_is_decided",
+        "_looks_async",
+        "_method",
+        "_server_streaming",
+        "_stall",
+    )
 
     def __init__(self, method: Callable[[Any], Any], cardinality: Cardinality) -> None:
         self._method = method
@@ -106,6 +123,8 @@ class PlainMethod:
         self._blocks = _blocks(method, streams_responses=self._server_streaming)
         self._looks_async = not self._blocks
         self._is_decided: bool = getattr(method, "__orbit_blocking__", False)
+        self._has_had_trial = False
+        self._stall = _STALL
 
     async def handle(self, stream: ServerStream[Any, Any]) -> None:
         """Call the method and send its responses."""
@@ -116,7 +135,7 @@ class PlainMethod:
             thread = HandlerThread(stream)
             result = await thread.run(partial(self._call, thread, stream, argument))
         if result is _NOT_CALLED:
-            result = self._method(argument)
+            result = self._call_on_loop(argument)
         elif result is _NEEDS_LOOP:
             result = self._repeat(stream, argument)
         if not self._is_decided:
@@ -141,23 +160,43 @@ class PlainMethod:
             self._is_decided = True
             self._blocks = blocks
 
+    def _start_trial(self) -> None:
+        if self._is_decided and not (self._blocks or self._has_had_trial):
+            self._has_had_trial = True
+            self._blocks = True
+
+    def _call_on_loop(self, argument: object) -> object:
+        started = perf_counter()
+        try:
+            result = self._method(argument)
+        except (ConfigurationError, RuntimeError) as error:
+            # A blocking stub raises ConfigurationError on the loop of the server that it calls.
+            if isinstance(error, ConfigurationError) or _LOOP_IN_USE(str(error)):
+                self._start_trial()
+            raise
+        if perf_counter() - started > self._stall and not _is_async(result):
+            self._start_trial()
+        return result
+
     def _repeat(self, stream: ServerStream[Any, Any], argument: object) -> object:
         """Call the method on the event loop, after it has failed in a thread."""
         _log.warning(
-            "the handler of %s needs an event loop and failed in a thread, so it runs twice for this call, and on the "
-            "event loop from now on; make it 'async def', or mark it @blocking to keep it in a thread",
+            "the handler of %s needs an event loop and failed in a thread, so it runs twice for this call, and moves "
+            "to the event loop; make it 'async def', or mark it @blocking to keep it in a thread",
             stream.method,
         )
         try:
-            return self._method(argument)
+            return self._call_on_loop(argument)
         except RuntimeError as error:
             if _NO_LOOP(str(error)) or _LOOP_IN_USE(str(error)):
                 self._blocks = True  # this loop is of no use to it, and its other calls may block
+                self._has_had_trial = False
             raise
 
     def _call(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
         if self._is_decided and not self._blocks:  # decided while this call waited for its thread
             return _NOT_CALLED
+        started = perf_counter()
         try:
             result = self._method(argument)
         except RuntimeError as error:
@@ -166,8 +205,11 @@ class PlainMethod:
             # Only blocking code can read requests here, and a second run would miss them.
             has_read = self._client_streaming and stream._received > 0  # noqa: SLF001
             self._decide(blocks=has_read)
+            if self._has_had_trial and not has_read:
+                self._blocks = False
             if self._blocks or has_read:
                 raise
+            self._stall = _STALL + 2 * (perf_counter() - started)  # twice, because the time of that work varies
             return _NEEDS_LOOP
         if not self._is_decided and not _is_async(result):
             self._decide(blocks=True)
