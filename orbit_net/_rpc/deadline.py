@@ -13,10 +13,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-INHERITED: Final = (
+_INHERITED: Final = (
     "the deadline was inherited from a server call; to outlast that, make this call in orbit_net.client.detached()"
 )
-"""The end of the message of an error that an inherited deadline has caused."""
+
+
+def note_inherited(error: Exception) -> None:
+    """Add a note that an inherited deadline has caused ``error``. Programs compare its message, and pass that on."""
+    if _INHERITED not in getattr(error, "__notes__", ()):
+        error.add_note(_INHERITED)
 
 
 def binding_deadline() -> float | None:

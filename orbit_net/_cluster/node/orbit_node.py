@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-from contextvars import Context, ContextVar
+from contextvars import Context
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -19,6 +19,7 @@ from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.actors.actor_type import is_typed
+from orbit_net._cluster.actors.hosting.actor_server import serving_node
 from orbit_net._cluster.node.checks import publish_checks
 from orbit_net._cluster.node.configuration.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
@@ -68,20 +69,18 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
-_serving: Final[ContextVar[OrbitNode]] = ContextVar("orbit_net_node")
-
 
 def current_node() -> OrbitNode:
-    """Return the node whose gRPC handler is running. Raises :class:`LocalProtocolError` outside such a handler.
+    """Return the node whose gRPC handler or actor is running. Raises :class:`LocalProtocolError` elsewhere.
 
     Example::
 
         await current_node().actors.actor(Wallet, request.user).deposit(request.amount)
     """
-    try:
-        return _serving.get()
-    except LookupError:
-        raise LocalProtocolError("current_node() was called outside a gRPC handler of an OrbitNode") from None
+    node: OrbitNode | None = serving_node.get()
+    if node is None:
+        raise LocalProtocolError("current_node() was called outside a gRPC handler of an OrbitNode")
+    return node
 
 
 @set_module("orbit_net.node")
@@ -286,13 +285,13 @@ class OrbitNode(Openable):
         # The logs are recovered before any call is served. Actors open last, so that they close first.
         for feature in self._parts.features:
             await feature.open()
-        outside = _serving.set(self)  # handlers run in the context in which their server was opened
+        outside = serving_node.set(self)  # handlers and actors take it from the context that opens their server
         try:
             await self.server.open()
+            await self._open_store()
+            await self.actors.open()
         finally:
-            _serving.reset(outside)
-        await self._open_store()
-        await self.actors.open()
+            serving_node.reset(outside)
         await self._tasks.open()
         targets = await self.server.listen(self.config.listen)
         info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))

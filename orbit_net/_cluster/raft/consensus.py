@@ -36,6 +36,7 @@ from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
+from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
@@ -212,9 +213,10 @@ class RaftConsensus(Openable):
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self.recognition.begin(self._driver, router.reaches)
         # Start the transport first: the driver's first iteration may already send messages.
-        await self._tasks.start(transport.run, self)
-        self._tasks.start_soon(self._run, self._driver)
-        self._tasks.start_soon(self.events.run)
+        with outside_call():  # a handler may start the node, which then applies the commands of all callers
+            await self._tasks.start(transport.run, self)
+            self._tasks.start_soon(self._run, self._driver)
+            self._tasks.start_soon(self.events.run)
         self._on_turn()
 
     async def _run(self, driver: Driver) -> None:

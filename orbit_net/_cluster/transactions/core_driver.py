@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 import anyio
 
 from orbit_net._base.aio.alarm import Alarm
-from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.tasks import TaskOwner, start_shared
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.journal import Journal
+from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.deadline import detached
 
 if TYPE_CHECKING:
@@ -76,15 +77,16 @@ class CoreDriver(Generic[Record]):
 
     async def open(self) -> Any:
         """Load the log, start the tasks and return the log's contents. On :class:`StorageError` nothing stays open."""
-        await self.tasks.open()
+        with outside_call():
+            await self.tasks.open()
         try:
             stored = await self._journal.load()
         except BaseException:
             await self.close()
             raise
-        self.tasks.start_soon(self._journal.run)
-        self.tasks.start_soon(self._journal.shorten)
-        self.tasks.start_soon(self._alarm.run)
+        start_shared(self.tasks, self._journal.run)
+        start_shared(self.tasks, self._journal.shorten)
+        start_shared(self.tasks, self._alarm.run)
         self._open = True
         return stored
 

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from orbit_net._cluster.transactions.behaviour import Behaviour
-    from orbit_net._cluster.transactions.core.effects import Outgoing
+    from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation, TransactionVote
     from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
     from orbit_net._cluster.transactions.log import VoteLog
@@ -349,11 +349,15 @@ class DurableParticipants(Openable):
                 self._driver.do(effects)
                 return reply
         elif isinstance(order, Commit):
-            effects = self._core.commit(actor, identity, now)
+            effects = self._release(self._core.commit, actor, identity, now)
         else:
-            effects = self._core.abort(actor, identity, order.reason, now)
+            effects = self._release(self._core.abort, actor, identity, order.reason, now)
         self._driver.reply(effects, answer)
         return reply
+
+    def _release(self, decide: Callable[..., Effects[VoteRecord]], *args: Any) -> Effects[VoteRecord]:
+        """Apply a decision outside the current call, because it runs the operations that have waited for the lock."""
+        return self._driver.tasks.context.copy().run(decide, *args)
 
     async def prepare(
         self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]
@@ -443,7 +447,8 @@ class DurableParticipants(Openable):
         if transaction_id not in self._core.doubtful:  # it finished in the meantime
             raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
         kind = StateKind.COMMITTED if commit else StateKind.ABORTED
-        effects = self._core.on_status(transaction_id, TransactionState(kind, reason), anyio.current_time())
+        state = TransactionState(kind, reason)
+        effects = self._release(self._core.on_status, transaction_id, state, anyio.current_time())
         # Persist an abort too: after a crash, no coordinator would repeat it.
         self._driver.do(replace(effects, records=effects.records + effects.lazy, lazy=()))
         await self._driver.sync()
@@ -495,7 +500,7 @@ class DurableParticipants(Openable):
             self._warn_of_doubt(message.transaction_id, reply)
 
     def _on_status(self, reply: StatusResponse) -> None:
-        self._driver.do(self._core.on_status(reply.transaction_id, reply.state, anyio.current_time()))
+        self._driver.do(self._release(self._core.on_status, reply.transaction_id, reply.state, anyio.current_time()))
 
     def _warn_of_doubt(self, identity: TransactionId, reply: TransactionMessage | None) -> None:
         """Log a warning with a remedy, once, for a transaction that is unlikely to resolve by itself."""

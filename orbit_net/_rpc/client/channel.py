@@ -16,6 +16,7 @@ from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of
+from orbit_net._rpc.call_variables import until_call_ends
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
 from orbit_net._rpc.client.balancer.plan import Plan, connection_limit
@@ -375,9 +376,10 @@ class Channel(compat.CallMaker, Openable):
         if self._tasks is not None or self.state is Connectivity.SHUTDOWN:
             raise entered_twice("a channel")
         compat.install()
-        self._owner.open_nowait()
-        warn_of_forks()
-        self._owner.start_soon(self.run)
+        with until_call_ends():
+            self._owner.open_nowait()
+            warn_of_forks()
+            self._owner.start_soon(self.run)
         self.attach(self._owner)
         return self
 

@@ -87,7 +87,7 @@ from orbit_net._rpc.client.retry.attempt_timeout import (
 from orbit_net._rpc.client.retry.budget import ReplayBuffer
 from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_pushback
 from orbit_net._rpc.client.transport import NO_SOURCE
-from orbit_net._rpc.deadline import INHERITED
+from orbit_net._rpc.deadline import note_inherited
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
 from orbit_net._rpc.overload.shedding import SHED
 from orbit_net._rpc.transport.stream import Failure
@@ -727,13 +727,12 @@ class Call:
         return with_http_head(self.explained(error_by(failure, self._cause, self._attempt_deadline)), self.stream)
 
     def explained(self, error: RpcError) -> RpcError:
-        """Return ``error``. If the inherited deadline has caused it, add that to its message."""
+        """Return ``error``. If the inherited deadline has caused it, say so in a note."""
         deadline = self.inherited_deadline
         if deadline is None or deadline != self.deadline or error.status is not Status.DEADLINE_EXCEEDED:
             return error
         if is_reached(deadline):
-            error.message = f"{error.message or DEADLINE_MESSAGE}; {INHERITED}"
-            error.args = error.status, error.message, error.details
+            note_inherited(error)
         return error
 
     def deliver(self, outcome: Outcome | None = None) -> None:

@@ -19,7 +19,7 @@ from grpclib.metadata import Deadline
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
-from orbit_net._rpc.call_variables import handled_call, inherited_deadline
+from orbit_net._rpc.call_variables import handled_call, inherited_deadline, is_outlived
 from orbit_net._rpc.codec.codec import decode_failure, steps_of
 from orbit_net._rpc.codec.generators.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL
@@ -66,7 +66,7 @@ Reply = TypeVar("Reply")
 def current_call() -> ServerStream[Any, Any]:
     """Return the call that this task or thread handles; raises :class:`LocalProtocolError` outside a handler."""
     call: ServerStream[Any, Any] | None = handled_call.get()
-    if call is None:
+    if call is None or is_outlived(call):
         raise LocalProtocolError("current_call() was called outside a handler")
     return call
 
@@ -302,12 +302,15 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
             # Wait for the end of the stream: a second message is a cardinality violation (UNIMPLEMENTED), and the
             # handler must not have acted on the first.
             is_late = not stream.ended
+            was_open = not self._trailers_sent
             while not stream.ended and stream.failure is None:
                 if len(stream.inbox) > 1:  # waiting grants credit, so the messages would pile up without limit
                     raise self._wrong_count()
                 await stream.arrival()
             if is_late and stream.failure is None:
                 await self._runner.wait_with_request(self)
+                if was_open and self._trailers_sent:
+                    await self._stop_if_failed()
             if stream.ended and len(stream.inbox) != 1:
                 raise self._wrong_count()
         elif (
@@ -397,12 +400,13 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
         return GRPCError(Status.UNIMPLEMENTED, text)
 
     async def _pass_hooks(self, message: Request, data: bytes) -> Request:
+        was_open = not self._trailers_sent  # a handler may send its status first, and read afterwards
         try:
             message = await self._hooks.received(message)
         except anyio.get_cancelled_exc_class():
             self._unfinished = data
             raise
-        if self._trailers_sent:  # a hook may have denied the call
+        if was_open and self._trailers_sent:  # a hook may have denied the call
             await self._stop_if_failed()
         return message
 

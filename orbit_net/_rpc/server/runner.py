@@ -96,8 +96,6 @@ class HandlerRunner:
             raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
         if is_shed:
             raise call._shed_error()
-        if call._trailers_sent:
-            await call._stop_if_failed()
         if work is not None:
             work.restart()
 

@@ -1,6 +1,6 @@
 """An actor's turn sees the call, the identity and the trace of its own caller, and no deadline."""
 
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from math import inf
 from random import Random
@@ -13,14 +13,16 @@ from opentelemetry.trace import get_current_span
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.actors import Actor, ActorSettings, connect, reentrant
-from orbit_net.errors import LocalProtocolError, OrbitTimeout
+from orbit_net.client import Channel
+from orbit_net.errors import LocalProtocolError, OrbitTimeout, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
-from orbit_net.model import Invocation
-from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.model import AddressableReference, Invocation, NodeId, StringKey
+from orbit_net.node import NodeConfig, OrbitNode, current_node
 from orbit_net.server import current_call
 from orbit_net.testing import virtual_time
+from orbit_net.transactions import DurableParticipants, TransactionId, TransactionOperation
 from support.cluster import cluster
-from support.echo import Echo
+from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
 from support.settle import until
 from support.spans import recorded
@@ -243,3 +245,68 @@ async def test_interleaved_users_see_only_their_own_identity_deadline_and_trace(
                 if random.random() < 0.3:
                     await anyio.sleep(random.random() / 20)
     assert 20 < len(local) < 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("inherits", [True, False])
+async def test_actor_sees_its_node_without_a_handler(inherits):
+    class Probe(Actor[Count]):
+        async def look(self) -> bool:
+            return current_node() is node
+
+    own = {"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}
+    async with OrbitNode(NodeConfig.load(environment={}, node=own, actors={"inherit_context": inherits})) as node:
+        node.register(Probe)
+        await node.wait_ready()
+        assert await node.actors.actor(Probe, 1, timeout=HANG).look()
+
+
+async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
+    class Account:
+        def initial(self, actor):
+            return 0
+
+        def apply(self, state, operation):
+            record(operation.operation_type)
+            return state
+
+    account = AddressableReference("Account", StringKey("shared"))
+
+    async def prepare(user, transaction):
+        operations = [TransactionOperation("1", account, user)]
+        await call_as(user, lambda: participants.prepare(account, transaction, operations))
+
+    older, younger = sorted((TransactionId.new(NodeId("a")) for _ in range(2)), key=lambda each: each.rank)
+    async with gateway("a") as (_, call_as), DurableParticipants(NodeId("a")) as participants:
+        participants.register("Account", Account())
+        await prepare("admin", younger)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(prepare, "guest", older)
+            await until(lambda: len(participants._calls) == 1)
+            await call_as("admin", lambda: participants.commit(account, younger))
+    assert users("admin", "guest") == ["admin", "none"]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_connector_sees_the_call_that_opened_its_channel_only_until_that_ends(is_shared):
+    async def connect():
+        record("connector")
+        raise ConnectionRefusedError
+
+    channel = Channel("127.0.0.1:1", codec=RawCodec(), connector=connect)
+
+    async def use():
+        with pytest.raises(RpcError):
+            await EchoStub(channel).unary(b"")
+
+    async def open_channel():
+        await channel.open()
+        stack.push_async_callback(channel.aclose)
+        if not is_shared:
+            await use()
+
+    async with gateway("a") as (_, call_as), AsyncExitStack() as stack:
+        await call_as("admin", open_channel)
+        if is_shared:
+            await call_as("guest", use)
+    assert users("connector") == ["none" if is_shared else "admin"]

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -14,7 +15,7 @@ import trio
 from orbit_net._rpc.server.blocking import _NO_LOOP
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
-from orbit_net.server import Server, blocking
+from orbit_net.server import Server, blocking, current_call
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec
 from support.settle import until
@@ -22,6 +23,14 @@ from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 every_protocol = pytest.mark.parametrize("protocol", ["grpc", "connect", "grpc-web"])
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """The clock by which the server finds that a handler blocks."""
+    clock = SimpleNamespace(now=0)
+    monkeypatch.setattr("orbit_net._rpc.server.blocking.perf_counter", lambda: clock.now, raising=False)
+    return clock
 
 
 @asynccontextmanager
@@ -90,6 +99,7 @@ async def test_call_that_its_router_denies_does_not_start_its_handler():
 
 async def test_interceptor_that_answers_ok_first_still_runs_the_handler():
     async def acknowledge(call, proceed):
+        await until(lambda: call._stream.ended)  # an earlier status would cut off the request
         await call.send_message(b"accepted")
         await call.send_trailing_metadata()
         await proceed(call)
@@ -231,3 +241,58 @@ async def test_handler_that_has_read_requests_is_not_repeated():
 def test_error_text_for_a_missing_event_loop_is_recognised(needs_loop):
     with ThreadPoolExecutor(1) as executor:
         assert _NO_LOOP(str(executor.submit(needs_loop).exception()))
+
+
+@pytest.mark.parametrize(
+    ("requests", "places"),
+    [
+        ([b"loop block", b"block", b"block"], ["thread loop", "thread", "thread"]),
+        ([b"loop", b"block", b"block"], ["thread loop", "loop", "thread"]),
+        ([b"loop", b"", b"", b"loop"], ["thread loop", "loop", "loop", "loop"]),
+        ([b"block loop"] * 3, ["thread loop", "loop", "loop"]),
+        ([b"loop block", b"", b"loop block", b"loop block"], ["thread loop", "thread", "thread loop", "loop"]),
+    ],
+)
+async def test_handler_that_blocks_the_loop_returns_to_threads_once(requests, places, clock):
+    runs = []
+    loop_thread = threading.current_thread()
+
+    class Service(Echo):
+        def unary(self, request):
+            runs.append("loop" if threading.current_thread() is loop_thread else "thread")
+            for step in request.split():
+                if step == b"loop":
+                    anyio.current_time()
+                else:
+                    clock.now += 1
+            return request
+
+    async with serving(Service()) as stub:
+        for request, expected in zip(requests, places, strict=True):
+            runs.clear()
+            await stub.unary(request)
+            assert runs == expected.split()
+
+
+async def test_handler_reads_its_request_through_a_hook_after_sending_an_error():
+    audited = []
+
+    async def unchanged(message):
+        return message
+
+    class Service(Echo):
+        async def sum(self, requests):
+            call = current_call()
+            await until(lambda: call._stream.ended)
+            await deny(call)
+            audited.extend([request async for request in requests])
+            call.abort(Status.PERMISSION_DENIED)
+
+    async def watch(call, proceed):
+        call.on_receive(unchanged)
+        await proceed(call)
+
+    async with serving(Service(), interceptors=[watch]) as stub:
+        with pytest.raises(RpcError, match="PERMISSION_DENIED"):
+            await stub.sum([b"1", b"2"])
+    assert audited == [b"1", b"2"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict, deque
+from contextvars import ContextVar
 from functools import partial
 from itertools import islice
 from math import inf
@@ -110,6 +111,9 @@ _PART: Final = 2_048
 """Activations that the idle sweep examines per event loop iteration, which takes about 0.1 ms."""
 _LEAVING: Final = 128
 """The cost of one deactivation in those units, so that there are 16 per iteration."""
+
+serving_node: Final[ContextVar[Any]] = ContextVar("orbit_net_node", default=None)
+"""The ``OrbitNode`` that runs the current handler or actor, or None."""
 
 
 class _WithCallVariables:
@@ -454,6 +458,8 @@ class ActorServer(Openable):
             self._tasks.start_soon(self._run_activation, activation, client)
 
     async def _run_activation(self, activation: Activation, client: str | None) -> None:
+        if serving_node in self._tasks.context:  # the caller may belong to another node, or to none
+            serving_node.set(self._tasks.context[serving_node])
         try:
             await activation.run(self._release)
         finally:

@@ -35,7 +35,7 @@ from orbit_net._cluster.actors.reply_to import (
 )
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._rpc.call_variables import capture, handled_call
-from orbit_net._rpc.deadline import INHERITED, binding_deadline, inherited_deadline
+from orbit_net._rpc.deadline import binding_deadline, inherited_deadline, note_inherited
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.start_queue import Lane
 from orbit_net.errors import (
@@ -194,7 +194,7 @@ class Invoker:
             return await self._deliver(place, invocation, until, idempotent, via, caller, now)
         except OrbitTimeout as error:
             if until == inherited and type(error) is OrbitTimeout:
-                error.args = (f"{error}; {INHERITED}",)
+                note_inherited(error)
             raise
         finally:
             if kept is None and place is not None:

@@ -8,7 +8,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._rpc.deadline import detached
+from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import OrbitTimeout
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class Batcher(Generic[Request, Result]):
         batch = self._open
         if batch is None or not 0 < len(batch.requests) < _MAX_REQUESTS or batch.size + size > _MAX_BYTES:
             batch = self._open = _Batch()
-            with detached():  # this caller's deadline is not that of the others
+            with outside_call():  # this caller's deadline and identity are not those of the others
                 self._tasks.start_soon(self._run, batch, self._previous)
         batch.requests.append(request)
         batch.size += size

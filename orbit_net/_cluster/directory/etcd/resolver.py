@@ -18,7 +18,7 @@ from orbit_net._cluster.directory.etcd.ownership import Ownership
 from orbit_net._cluster.directory.etcd.roster import Roster
 from orbit_net._cluster.directory.node_record import decode_node, encode_node
 from orbit_net._cluster.directory.subscribers import Subscribers
-from orbit_net._rpc.deadline import detached
+from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import ConfigurationError, DecodeError, LeaseExpired, NodeNotFound, OrbitError
 from orbit_net.model import AddressableLease, NodeStatus
 from orbit_net.proto.mvccpb import EventEventType
@@ -121,7 +121,7 @@ class EtcdNodeResolver(Openable):
         except BaseException:
             await self.aclose()
             raise
-        with detached():
+        with outside_call():
             self._tasks.start_soon(self._follow, revision)
         return self
 
@@ -164,7 +164,7 @@ class EtcdNodeResolver(Openable):
             self._own = None
             raise
         self._membership = membership
-        with detached():  # the membership outlives the call that starts it
+        with outside_call():  # the membership outlives the call that starts it
             self._tasks.start_soon(membership.stay)
 
     @property

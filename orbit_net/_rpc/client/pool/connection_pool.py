@@ -11,12 +11,13 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.lifecycle import Openable
-from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.tasks import TaskOwner, start_shared
 from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import capable, duration, instance
+from orbit_net._rpc.call_variables import until_call_ends
 from orbit_net._rpc.client.balancer.config import check_balancing
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.channel_factory import SIZE_SETTING, ChannelFactory
@@ -166,12 +167,13 @@ class ConnectionPool(Openable):
     async def open(self) -> Self:
         """Open the pool and start its background tasks. Connections are opened on demand."""
         self._bind_loop()
-        await self._owner.open()
+        with until_call_ends():
+            await self._owner.open()
         if self._context.clock is anyio.current_time:
             self._context = replace(self._context, clock=current_backend().clock)  # the same clock, but faster
-        self._owner.start_soon(self._context.timers.run)
-        self._owner.start_soon(self._channels.watch)
-        self._owner.start_soon(self._clean_up_periodically)
+        start_shared(self._owner, self._context.timers.run)
+        start_shared(self._owner, self._channels.watch)
+        start_shared(self._owner, self._clean_up_periodically)
         return self
 
     async def aclose(self) -> None:
