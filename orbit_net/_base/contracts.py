@@ -127,14 +127,23 @@ def approves(name: str, result: object) -> bool:
     return bool(result)
 
 
-def is_error(result: object) -> bool:
+def is_error(result: Any) -> bool:
     """Return whether a guard's result is an exception, its class, a failing status, or a tuple with one of these."""
-    for each in result if isinstance(result, tuple) else (result,):
-        if issubclass(each if isinstance(each, type) else type(each), BaseException):
-            return True
-        if type(each).__name__ in _STATUS_TYPES and _is_failing(each):
-            return True
-    return False
+    # Not isinstance(), which evaluates a lazy proxy and believes a mock.
+    return any(map(_is_error, result)) if issubclass(type(result), tuple) else _is_error(result)
+
+
+def is_record(result: Any) -> bool:
+    """Return whether a result is a named tuple that starts with an identity. Its other fields may be mere data."""
+    kind = type(result)
+    return issubclass(kind, tuple) and kind is not tuple and any(result[:1]) and not _is_error(result[0])
+
+
+def _is_error(value: Any) -> bool:
+    kind = type(value)
+    if issubclass(value if issubclass(kind, type) else kind, BaseException):
+        return True
+    return kind.__name__ in _STATUS_TYPES and _is_failing(value)
 
 
 def _is_failing(status: Any) -> bool:
@@ -143,12 +152,15 @@ def _is_failing(status: Any) -> bool:
         return bool(status >= 400)
     if isinstance(status, Enum):  # an application's own Status.ACTIVE is no gRPC status
         return package in ("grpc", "grpclib", "orbit_net") and status.name != "OK"
-    return hasattr(status, "details") and bool(getattr(status, "code", 0))  # google.rpc.Status
+    code = getattr(status, "code", 0)
+    if hasattr(status, "SerializeToString"):  # google.rpc.Status
+        return hasattr(status, "details") and bool(code)
+    return isinstance(code, Enum) and _is_failing(code)
 
 
-def starts_with_false(result: object) -> bool:
+def starts_with_false(result: Any) -> bool:
     """Return whether a result has the form ``(False, reason)``, which is a true value."""
-    return isinstance(result, tuple) and len(result) > 0 and result[0] is False
+    return issubclass(type(result), tuple) and len(result) > 0 and result[0] is False
 
 
 @cache

@@ -175,6 +175,7 @@ class PeerAuthenticator:
             _log.log(
                 self._unlisted.level(anyio.current_time()),
                 "%s has no leader, and accepts Raft messages from %s, which its log does not list as a member. "
+                "This is expected if it was added while this node was unreachable. "
                 "If that node was removed, stop it, or reject it with ClusterSecurity.allow",
                 self._node,
                 name,

@@ -10,10 +10,17 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.contracts import discard, is_error, is_pending, starts_with_false, warn_of_unclear_result
+from orbit_net._base.contracts import (
+    discard,
+    is_error,
+    is_pending,
+    is_record,
+    starts_with_false,
+    warn_of_unclear_result,
+)
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
-from orbit_net._rpc.call_variables import caller_identity
+from orbit_net._rpc.call_variables import caller_identity, handled_call, is_outlived
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -35,7 +42,7 @@ def current_identity() -> Any:
     outside an authenticated call.
     """
     identity = caller_identity.get()
-    if identity is None:
+    if identity is None or is_outlived(handled_call.get()):
         raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified")
     return identity
 
@@ -51,7 +58,7 @@ class BearerAuthentication:
     (``/package.Service/Method``) that need no token. An unauthenticated client can still discover which methods exist,
     unless :class:`~orbit_net.server.ServerSettings` hides them.
 
-    An exception or a failing status that ``verify`` returns, also in a tuple, rejects the token.
+    An exception or a failing status that ``verify`` returns, also in a plain tuple, rejects the token.
 
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
@@ -111,7 +118,9 @@ class BearerAuthentication:
 def _unless_denial(identity: Any, method: str) -> Any:
     """Return the result of ``verify``, or None if it is an error."""
     if is_error(identity):
-        return _misused(method, f"verify returned a {type(identity).__name__}; to reject a token, return None")
+        if not is_record(identity):
+            return _misused(method, f"verify returned a {type(identity).__name__}; to reject a token, return None")
+        warn_of_unclear_result("verify", "a named tuple with an identity and an error")
     if type(identity) is tuple and starts_with_false(identity):  # it may also be (is_admin, name)
         warn_of_unclear_result("verify", "a tuple that starts with False")
     return identity

@@ -2,6 +2,8 @@
 
 import enum
 from http import HTTPStatus
+from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 from grpclib import GRPCError
@@ -13,6 +15,7 @@ from orbit_net.grpcio import StatusCode
 from orbit_net.interceptors import BearerAuthentication
 from orbit_net.model import NodeId
 from orbit_net.net import Peer
+from orbit_net.proto.google import rpc
 from orbit_net.security import ClusterSecurity, MemberGate
 from orbit_net.server import Server
 from orbit_net.status import Status
@@ -20,6 +23,12 @@ from support.echo import Echo, EchoStub, RawCodec
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
+
+
+class Login(NamedTuple):
+    user: str | None
+    error: object
+
 
 OWN, OTHER = NodeId("a"), NodeId("b")
 DENIALS = [
@@ -33,8 +42,11 @@ DENIALS = [
     HTTPStatus.FORBIDDEN,
     (None, ValueError("hush")),
     (Status.UNAUTHENTICATED, "hush"),
+    Login(None, ValueError("hush")),
+    rpc.Status(code=16),
 ]
 IDENTITIES = [True, "ann", ("ann", "admin"), (None, "ann"), 401, Status.OK, enum.Enum("Status", "ACTIVE").ACTIVE]
+IDENTITIES += [Mock(spec=Login), Login("ann", None), type("Status", (), {"code": 1, "details": "active"})()]
 
 
 def gate_of(hook):
@@ -59,6 +71,18 @@ async def test_verify_admits_identities_and_no_denial(protocol, caplog):
                 with pytest.raises(RpcError, match="UNAUTHENTICATED"):
                     await stub.unary(b"")
     assert "hush" not in caplog.text
+
+
+async def test_named_identity_with_an_error_field_is_admitted_with_a_warning(caplog):
+    async def verify(token):
+        return Login("ann", HTTPStatus.NOT_FOUND)
+
+    warn_of_unclear_result.cache_clear()
+    async with Server([Echo()], codec=RawCodec(), interceptors=[BearerAuthentication(verify)]) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel:
+            await EchoStub(channel, metadata={"authorization": "Bearer hush"}, timeout=HANG).unary(b"")
+    assert "an identity and an error, which admits the caller" in caplog.text
 
 
 async def test_allow_and_authorize_deny_alike():
