@@ -6,10 +6,11 @@ A new key, flag or argument fails a test here until it is classified.
 
 import inspect
 import json
+import marshal
 import ssl
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from dataclasses import asdict, replace
 from types import SimpleNamespace
 
 import anyio
@@ -17,9 +18,10 @@ import pytest
 
 from orbit_net import grpcio, sync
 from orbit_net._cluster.node.configuration.keys import KEYS, SECTIONS
-from orbit_net._cluster.node.configuration.unused import SECURITY_KEYS
+from orbit_net._cluster.node.configuration.unused import SECURITY_KEYS, unused_settings
 from orbit_net._rpc.server.startup import Startup
 from orbit_net._tools.cli.node import program, serve
+from orbit_net._tools.cli.node.application import new_server
 from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib.server import Server as GrpclibServer
@@ -37,7 +39,7 @@ from orbit_net.server import (
     WebSettings,
     serve_workers,
 )
-from support.certificates import Site
+from support.certificates import Authority, Site
 
 pytestmark = pytest.mark.anyio
 
@@ -52,7 +54,7 @@ ALONE = {
     "security.password": (SECRET, WARNS),
     "security.ca": ("ca.crt", REFUSES),
     "security.client_verification": ("required", REFUSES),
-    "security.minimum_version": ("1.3", REFUSES),
+    "security.minimum_version": ("1.3", WARNS),
     "security.secrets": (SECRET, WORKS),
     "security.trusted": ("192.0.2.0/24", WORKS),
     "security.trust_loopback": ("false", WORKS),
@@ -193,8 +195,8 @@ async def test_combinations_on_a_node(site, outcome):
     ]:
         assert await outcome(start_node, **given) == expected, given
     etcd = {"kind": "etcd", "endpoints": ["etcd.invalid:1"], "private_key": "server.key"}
-    with pytest.raises(ConfigurationError, match="certificate is missing"):
-        NodeConfig.load(environment={}, node=NODE, directory=etcd)
+    [text] = unused_settings(NodeConfig.load(environment={}, node=NODE, directory=etcd), serves_keyspace=False)
+    assert "without directory.certificate" in text
 
 
 @pytest.mark.slow
@@ -223,8 +225,39 @@ def test_serve_never_ignores_a_variable(application, site, monkeypatch, caplog, 
             patch.setenv(KEYS[key].variable, ALONE[key][0])
             has_refused = main(["serve", f"walked:{application}"]) != 0
         assert has_refused or "check the security settings" in caplog.text, key
-        assert has_refused or key not in ("security.certificate", "security.client_verification")
+        if application in ("services", "server"):
+            assert has_refused == (key == "security.client_verification"), key
+        elif key in ("security.certificate", "security.client_verification", "security.secrets"):
+            assert has_refused, key
+        elif key in ("security.password", "security.minimum_version"):
+            assert not has_refused, key
         assert "hush" not in caplog.text + capsys.readouterr().err
+
+
+async def test_serve_accepts_a_server_that_passes_tls_to_listen(site, monkeypatch):
+    async def lifespan():
+        async with Server([]) as server:
+            await server.listen(ANY_PORT, tls=site.for_mtls())
+            yield server
+
+    monkeypatch.setitem(sys.modules, "walked", SimpleNamespace(lifespan=lifespan))
+    monkeypatch.syspath_prepend(site.directory)
+    monkeypatch.setenv("ORBIT_NET_SECURITY_CLIENT_VERIFICATION", "required")
+    async with new_server("walked:lifespan") as server:
+        assert server.addresses
+
+
+def test_default_settings_are_plain_data():
+    for settings in (TlsConfig(), SECTIONS["security"]()):
+        assert type(settings.client_verification) is str
+        assert marshal.dumps(asdict(settings))
+
+
+@pytest.mark.slow
+async def test_context_with_a_bundle_of_roots_does_not_warn(site, outcome):
+    context = context_with_ca(ssl.CERT_NONE)
+    context.load_verify_locations(cadata="".join(Authority(f"root {number}").pem.decode() for number in range(10)))
+    assert await outcome(start_server, tls=context) == WORKS
 
 
 async def start_server(address=ANY_PORT, services=(), **options):

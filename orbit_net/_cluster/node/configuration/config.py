@@ -259,12 +259,6 @@ def _can_protect(protected: object, kind: str, raft: object) -> str | None:
     return "directory.protected has no effect on an external etcd: remove it, and restrict the prefix with etcd's roles"
 
 
-def _has_certificate(private_key: str | None, certificate: str | None, kind: str) -> str | None:
-    if private_key is None or certificate is not None or kind != "etcd":
-        return None
-    return "directory.private_key is set, but directory.certificate is missing"
-
-
 def _has_database(password: str | None, postgres: str | None) -> str | None:
     return None if password is None or postgres else "state.password is set, but state.postgres is missing"
 
@@ -275,7 +269,6 @@ _RULES: Final[tuple[tuple[tuple[str, ...], Callable[..., str | None]], ...]] = (
     (("node.data", "node.raft", "directory.kind"), _has_data_folder),
     (("directory.endpoints", "directory.kind"), _has_endpoints),
     (("directory.protected", "directory.kind", "node.raft"), _can_protect),
-    (("directory.private_key", "directory.certificate", "directory.kind"), _has_certificate),
     (("state.password", "state.postgres"), _has_database),
 )
 """Rules over several keys. An error is reported for the first key of its rule."""

@@ -234,19 +234,13 @@ class SecuritySettings(_Section):
                 minimum_version=self.minimum_version,
             )
         elif self.client_verification == "required":
-            raise _needs_certificate("client_verification", self.client_verification)
-        elif self.minimum_version != "1.2":
-            raise _needs_certificate("minimum_version", self.minimum_version)
+            raise ConfigurationError(
+                "security.client_verification is 'required', but without security.certificate the node would serve "
+                "plaintext. Set that key or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, "
+                "leave client_verification out of it, and set $ORBIT_NET_SECURITY_CLIENT_VERIFICATION where TLS is used"
+            )
         secret = ClusterSecret(*self.secrets) if self.secrets else None
         return ClusterSecurity(tls=tls, secret=secret, trusted=self.trusted, trust_loopback=self.trust_loopback)
-
-
-def _needs_certificate(name: str, value: str) -> ConfigurationError:
-    return ConfigurationError(
-        f"security.{name} is {value!r}, but without security.certificate the node would serve plaintext. Set that key "
-        f"or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, leave {name} out of it, "
-        f"and set $ORBIT_NET_SECURITY_{name.upper()} where TLS is used"
-    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._cluster.auth.cluster_security import includes_loopback
 from orbit_net._cluster.node.configuration.keys import KEYS
 from orbit_net._cluster.node.configuration.sources import DEFAULT
-from orbit_net._rpc.transport.security.tls import Unstated
+from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.security")
 
+_NEED_CERTIFICATE: Final = ("security.password", "security.client_verification", "security.minimum_version")
 _OF_ETCD: Final = ("user", "password", "ca", "certificate", "private_key")
 _OF_WEB: Final = ("allowed_hosts", "cors_origins", "cors_credentials", "internal_services", "trusted_proxies")
 SECURITY_KEYS: Final = (
@@ -48,7 +49,7 @@ def unused_keys(settings: Settings) -> Iterator[str]:
     """Describe the values that do not get from the file and the environment into a ``NodeConfig``."""
     keys = settings.keys
     for name in changed_keys(settings):
-        if name in ("security.password", "security.client_verification") and not keys["security.certificate"].value:
+        if name in _NEED_CERTIFICATE and not keys["security.certificate"].value:
             yield f"{name} has no effect without security.certificate: the node serves plaintext"
         if name.startswith("web.") and keys["web.enabled"].place == DEFAULT:
             yield f"{name} has no effect without web.enabled"
@@ -63,6 +64,8 @@ def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[st
     for name in _OF_ETCD:
         if getattr(directory, name) is not None and directory.kind != "etcd":
             yield f"directory.{name} applies only to an external etcd; the node's own port is set up in [security]"
+    if directory.kind == "etcd" and directory.private_key is not None and directory.certificate is None:
+        yield "directory.private_key has no effect without directory.certificate"
     if directory.protected and not serves_keyspace:
         yield "directory.protected has no effect: this node serves no key space"
     elif directory.protected and config.security is None:
@@ -74,7 +77,7 @@ def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[st
 def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
     tls = security.tls
     if not authenticates_nodes(security):
-        if tls is not None and tls.ca is not None and isinstance(tls.client_verification, Unstated):
+        if tls is not None and tls.ca is not None and tls.client_verification is UNSTATED_NONE:
             yield "security.ca verifies no client, so anyone is admitted: set security.client_verification"
         if security.allow is not None:
             yield "ClusterSecurity.allow has no effect: no peer can authenticate as a node"

@@ -7,6 +7,7 @@ import logging
 import os
 import ssl
 from contextlib import nullcontext, suppress
+from contextvars import ContextVar
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -26,7 +27,7 @@ from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import instance
 from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
-from orbit_net._rpc.transport.security.tls import TlsConfig, TlsMaterial, Unstated, file_of, host_of
+from orbit_net._rpc.transport.security.tls import UNSTATED_NONE, TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net._rpc.transport.security.x509 import validity_of
 from orbit_net.errors import ConfigurationError, ConnectError
@@ -57,6 +58,11 @@ _LOAD_TIMEOUT: Final = 60.0
 """Seconds that a thread waits for another that is loading the same credentials."""
 _CLOCK_SKEW: Final = timedelta(minutes=1)
 """How far in the future a new certificate may start: its issuer's clock may be ahead of ours."""
+_MAX_OWN_CAS: Final = 10
+"""A context with more CAs has loaded the public roots, which show no intent to verify clients."""
+
+_accepting: Final[ContextVar[tuple[str, ...]]] = ContextVar("orbit_net_accepting", default=())
+"""The ALPN protocols, during a server's handshake with a ready context. Another server may share that context."""
 
 
 def signature(config: TlsConfig) -> Signature:
@@ -388,11 +394,11 @@ class Credentials:
     def _unused_ca(self) -> str | None:
         """Return the remedy if a server has CA certificates but verifies no client, and otherwise None."""
         if self._owns_context:
-            if self._current.ca is not None and isinstance(self.config.client_verification, Unstated):
+            if self._current.ca is not None and self.config.client_verification is UNSTATED_NONE:
                 return 'set client_verification="required", or "none" if the ca is meant only for channels'
         elif self._context.verify_mode == ssl.CERT_NONE:
             with suppress(NotImplementedError):  # truststore's context
-                if self._context.cert_store_stats()["x509"]:
+                if 0 < self._context.cert_store_stats()["x509"] <= _MAX_OWN_CAS:
                     return "set the SSLContext's verify_mode to ssl.CERT_REQUIRED"
         return None
 
@@ -506,23 +512,27 @@ class _ReadyContext(Credentials):
         choose = getattr(self._given, "sni_callback", None) if self._server else None
         if not callable(choose):  # PyPy returns an object that holds the function
             choose = getattr(choose, "callback", None)
-        if isinstance(choose, _AlpnAfterSni):
-            choose.alpn = alpn
-        elif choose is not None:
-            self._given.sni_callback = _AlpnAfterSni(choose, alpn)
+        if choose is not None and not isinstance(choose, _AlpnAfterSni):
+            self._given.sni_callback = _AlpnAfterSni(choose)
+
+    async def accept(self, transport: ByteStream) -> TlsStream:
+        _accepting.set(self._protocols)
+        try:
+            return await super().accept(transport)
+        finally:
+            _accepting.set(())
 
 
 class _AlpnAfterSni:
     """Wraps an SNI callback. OpenSSL takes the ALPN protocols from the context that the callback chooses."""
 
-    def __init__(self, choose: Callable[..., int | None], alpn: tuple[str, ...]) -> None:
+    def __init__(self, choose: Callable[..., int | None]) -> None:
         self._choose = choose
-        self.alpn = alpn
 
     def __call__(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, first: object) -> int | None:
         alert = self._choose(connection, name, first)
-        if connection.context is not first:
-            connection.context.set_alpn_protocols(self.alpn)
+        if connection.context is not first and (alpn := _accepting.get()):
+            connection.context.set_alpn_protocols(alpn)
         return alert
 
 

@@ -21,14 +21,11 @@ Pem = File | bytes
 _CONTENT: Final = re.compile(r"-----(BEGIN|END) |\A\s*(M[A-I]|LS0t)[A-Za-z0-9+/=\s\\]{60,}\Z")
 """PEM text. Also the base64 of DER or of PEM: it is not usable, but an error must not quote it as a path."""
 
+UNSTATED_NONE: Final[Any] = b"none".decode()
+"""The default of ``client_verification``. It is not interned, so ``is`` distinguishes it from the user's ``"none"``.
 
-class Unstated(str):
-    """A default value. It equals the same text from the user, but shows that the user has made no choice."""
-
-    __slots__ = ()
-
-
-UNSTATED_NONE: Final[Any] = Unstated("none")
+YAML and marshal would reject a subclass of ``str``. Only a warning depends on the identity, which pickling loses.
+"""
 
 
 def file_of(source: Pem | None) -> File | None:

@@ -111,7 +111,8 @@ def yielded(found: Any) -> Any:
 def _own_server(server: Server, web: WebSettings | None) -> Server:
     if web is not None:
         raise ConfigurationError("the application creates its own Server: pass web= to it, and omit --web")
-    check_server(has_tls=getattr(server, "tls", None) is not None)
+    # Another class, or a server that already listens, may give each address its own TLS.
+    check_server(may_have_tls=type(server) is not Server or server.tls is not None or bool(server.addresses))
     return server
 
 
@@ -122,7 +123,7 @@ def _server_of(found: Any, web: WebSettings | None) -> Server:
             f"{actors[0].__name__} is an actor class, and actors need a cluster node: pass a node configuration file, "
             "or set ORBIT_NET_NODE_NAME"
         )
-    check_server(has_tls=False)
+    check_server(may_have_tls=False)
     registry = HealthRegistry()
     for name in service_names(services):
         registry.set(name, ServingStatus.SERVING)

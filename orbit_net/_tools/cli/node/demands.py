@@ -26,18 +26,22 @@ _ATTRIBUTES: Final = {
 """The attribute of ``NodeConfig`` for each key that has another name there."""
 
 
-def check_server(*, has_tls: bool) -> None:
-    """Raise :class:`ConfigurationError` if variables demand TLS of a plain server without it. Warn of the others."""
+def check_server(*, may_have_tls: bool) -> None:
+    """Raise :class:`ConfigurationError` if a variable requires client certificates of a plaintext server.
+
+    Other variables get a warning: a server that calls a cluster may share the nodes' certificate and secrets.
+    """
     settings = read_settings(None, os.environ, {})
     invalid = [mistake.key for mistake in settings.mistakes if mistake.key in SECURITY_KEYS]
     for name in (*changed_keys(settings), *invalid):
         text = f"${KEYS[name].variable} applies only to a cluster node"
-        if not has_tls and _demands_tls(name, settings):
+        if not may_have_tls and _requires_certificates(name, settings):
             raise ConfigurationError(
                 f"{text}, and this server would serve plaintext: set $ORBIT_NET_NODE_NAME, pass --config, "
-                "or let the application create a Server with tls="
+                "let the application create a Server with tls=, or unset the variable for this server"
             )
-        warn([text])
+        is_plaintext = name == "security.certificate" and not may_have_tls
+        warn([f"{text}: this server serves plaintext" if is_plaintext else text])
 
 
 def check_node(settings: Settings, loaded: NodeConfig | None, used: NodeConfig) -> None:
@@ -52,19 +56,17 @@ def check_node(settings: Settings, loaded: NodeConfig | None, used: NodeConfig) 
         if _is_set(name, used) or (loaded is not None and not _is_set(name, loaded)):
             continue
         text = f"{name} ({settings.keys[name].place}) has no effect: the application builds its OrbitNode without it"
-        if security is None:
-            is_open = name.startswith("security.")
+        if name == "security.certificate" or _requires_certificates(name, settings):
+            is_open = security is None or security.tls is None
         else:
-            is_open = security.tls is None and _demands_tls(name, settings)
+            is_open = security is None and name in ("security.secrets", "security.trusted", "security.trust_loopback")
         if is_open:
             raise ConfigurationError(f"{text}; use a factory that takes the NodeConfig, or remove the setting")
         warn([text])
 
 
-def _demands_tls(name: str, settings: Settings) -> bool:
-    if name == "security.client_verification":
-        return bool(settings.keys[name].value != "optional")
-    return name in ("security.certificate", "security.private_key", "security.minimum_version")
+def _requires_certificates(name: str, settings: Settings) -> bool:
+    return name == "security.client_verification" and settings.keys[name].value == "required"
 
 
 def _is_set(name: str, config: NodeConfig) -> bool:

@@ -1,7 +1,7 @@
 """Bad reloads, revocation lists, contexts chosen by SNI, and the log of failed handshakes."""
 
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import anyio
 import pytest
@@ -106,6 +106,25 @@ async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certifi
         with pytest.raises(RpcError):
             await call(target, site.for_client(server_name="localhost"))
         await until(lambda: "chosen by SNI requires one" in caplog.text)
+
+
+async def test_another_server_with_the_same_context_keeps_its_alpn_after_sni(site):
+    first, website = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    for context in (first, website):
+        context.load_cert_chain(*site.server.write(site.directory).values())
+    website.set_alpn_protocols(["http/1.1"])
+    first.sni_callback = lambda connection, name, _: setattr(connection, "context", website if name else first)
+    async with serving(first) as (_, target):
+        await call(target, site.for_client())
+    browser = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    browser.load_verify_locations(site.ca)
+    browser.set_alpn_protocols(["h2", "http/1.1"])
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = browser.wrap_bio(down, up, server_hostname="localhost")
+    for side in [client, first.wrap_bio(up, down, server_side=True)] * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert client.selected_alpn_protocol() == "http/1.1"
 
 
 async def test_tcp_probe_does_not_hide_the_next_failed_handshake(site, caplog):
