@@ -129,9 +129,10 @@ class OrbitError(Exception):
     """
 
     retryable: bool = False
+    _hint: str = ""
 
     def __str__(self) -> str:
-        return printable(shortened(super().__str__(), LONGEST_RECORD))
+        return printable(shortened(super().__str__(), LONGEST_RECORD)) + self._hint
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The default calls the class with `args`, which hold the formatted text and not the constructor's arguments.
@@ -308,7 +309,8 @@ class RpcError(GRPCError, OrbitError):
         return restore, arguments, state
 
     def __str__(self) -> str:
-        return f"{self.status.name}: {printable(self.message)}" if self.message else self.status.name
+        text = f"{self.status.name}: {printable(self.message)}" if self.message else self.status.name
+        return text + self._hint
 
 
 class Unavailable(RpcError, NetworkError):

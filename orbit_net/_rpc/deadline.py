@@ -12,16 +12,17 @@ from orbit_net._rpc.call_variables import inherited_deadline as inherited_deadli
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from orbit_net.errors import OrbitError
+
 
 _INHERITED: Final = (
     "the deadline was inherited from a server call; to outlast that, make this call in orbit_net.client.detached()"
 )
 
 
-def note_inherited(error: Exception) -> None:
-    """Add a note that an inherited deadline has caused ``error``. Programs compare its message, and pass that on."""
-    if _INHERITED not in getattr(error, "__notes__", ()):
-        error.add_note(_INHERITED)
+def note_inherited(error: OrbitError) -> None:
+    """Say in ``str(error)`` that an inherited deadline caused it. Its message stays, since programs pass that on."""
+    error._hint = f"; {_INHERITED}"  # noqa: SLF001 - not public
 
 
 def binding_deadline() -> float | None:

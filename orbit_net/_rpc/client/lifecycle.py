@@ -727,7 +727,7 @@ class Call:
         return with_http_head(self.explained(error_by(failure, self._cause, self._attempt_deadline)), self.stream)
 
     def explained(self, error: RpcError) -> RpcError:
-        """Return ``error``. If the inherited deadline has caused it, say so in a note."""
+        """Return ``error``. If the inherited deadline has caused it, its text says so."""
         deadline = self.inherited_deadline
         if deadline is None or deadline != self.deadline or error.status is not Status.DEADLINE_EXCEEDED:
             return error

@@ -26,7 +26,9 @@ async def outcome_of_job(*, start, timeout, submit=b"submit", request=b"work", *
         try:
             outcomes.append(await stub.unary(request, timeout=timeout))
         except DeadlineExceeded as error:
-            outcomes.append("\n".join([error.message, *getattr(error, "__notes__", ())]))
+            message = error.message
+            assert "inherited" not in message
+            outcomes.append(str(error).removeprefix("DEADLINE_EXCEEDED: "))
 
     class Jobs(Echo):
         async def unary(self, request):
@@ -54,9 +56,7 @@ async def test_own_timeout_applies_once_the_handler_has_succeeded(start, limit):
 
 @pytest.mark.parametrize("start", [0.5, 2])
 async def test_call_without_a_timeout_keeps_the_inherited_deadline(start):
-    message, note = (await outcome_of_job(start=start, timeout=None)).splitlines()
-    assert "inherited" not in message
-    assert "detached()" in note
+    assert "detached()" in await outcome_of_job(start=start, timeout=None)
 
 
 @pytest.mark.parametrize("start", [0.5, 2])
