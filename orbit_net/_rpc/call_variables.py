@@ -22,9 +22,6 @@ caller_identity: Final[ContextVar[Any]] = ContextVar("orbit_net_identity", defau
 inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_deadline", default=None)
 """The deadline of that call, in the event loop's time (``anyio.current_time()``), or None."""
 
-_opening_call: Final[ContextVar[Any]] = ContextVar("orbit_net_opening_call", default=None)
-"""In the tasks of a channel or pool that a handler has opened, the call of that handler."""
-
 CallVariables: TypeAlias = "tuple[Any, Any] | None"
 """A call and its caller's identity, or None outside any call."""
 
@@ -32,7 +29,7 @@ CallVariables: TypeAlias = "tuple[Any, Any] | None"
 def capture() -> CallVariables:
     """Return the current call's variables, for another task that will work for this call."""
     call = handled_call.get()
-    return None if call is None or is_outlived(call) else (call, caller_identity.get())
+    return None if call is None else (call, caller_identity.get())
 
 
 def adopt(variables: CallVariables) -> None:
@@ -52,26 +49,3 @@ def outside_call() -> Iterator[None]:
     finally:
         for token in tokens:
             token.var.reset(token)
-
-
-@contextmanager
-def until_call_ends() -> Iterator[None]:
-    """Let the tasks that this block starts see the current call only until it ends. They inherit no deadline.
-
-    A channel that a handler opens may be for that call alone, or may be kept for the calls of other users.
-    """
-    call = handled_call.get()
-    if call is None or call._finished:  # noqa: SLF001 - a job that outlives its call keeps it, also for its channels
-        yield
-        return
-    tokens = _opening_call.set(call), inherited_deadline.set(None)
-    try:
-        yield
-    finally:
-        for token in tokens:
-            token.var.reset(token)
-
-
-def is_outlived(call: Any) -> bool:
-    """Return whether ``call`` has ended, and has started the current task in :func:`until_call_ends`."""
-    return call is not None and call is _opening_call.get() and call._finished  # noqa: SLF001

@@ -16,7 +16,6 @@ from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of
-from orbit_net._rpc.call_variables import until_call_ends
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
 from orbit_net._rpc.client.balancer.plan import Plan, connection_limit
@@ -36,7 +35,7 @@ from orbit_net._rpc.client.retry.budget import ChannelRetries
 from orbit_net._rpc.client.settings import ChannelSettings
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.codec.codec import content_type_of, default_codec
-from orbit_net._rpc.deadline import binding_deadline, inherited_deadline
+from orbit_net._rpc.deadline import binding_deadline, detached, inherited_deadline
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net._rpc.interceptor import CallHooks, check_interceptors
 from orbit_net._rpc.transport.security.tls import TlsConfig, tls_for
@@ -376,7 +375,7 @@ class Channel(compat.CallMaker, Openable):
         if self._tasks is not None or self.state is Connectivity.SHUTDOWN:
             raise entered_twice("a channel")
         compat.install()
-        with until_call_ends():
+        with detached():  # its tasks may outlive a handler that opens it
             self._owner.open_nowait()
             warn_of_forks()
             self._owner.start_soon(self.run)

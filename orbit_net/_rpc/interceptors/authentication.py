@@ -20,7 +20,7 @@ from orbit_net._base.contracts import (
 )
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
-from orbit_net._rpc.call_variables import caller_identity, handled_call, is_outlived
+from orbit_net._rpc.call_variables import caller_identity
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -42,7 +42,7 @@ def current_identity() -> Any:
     outside an authenticated call.
     """
     identity = caller_identity.get()
-    if identity is None or is_outlived(handled_call.get()):
+    if identity is None:
         raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified")
     return identity
 

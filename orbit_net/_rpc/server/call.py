@@ -19,7 +19,7 @@ from grpclib.metadata import Deadline
 from orbit_net._base.observe.topics import observed, stopwatch
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import remaining
-from orbit_net._rpc.call_variables import handled_call, inherited_deadline, is_outlived
+from orbit_net._rpc.call_variables import handled_call, inherited_deadline
 from orbit_net._rpc.codec.codec import decode_failure, steps_of
 from orbit_net._rpc.codec.generators.expansion import widest
 from orbit_net._rpc.codec.meter import SMALL
@@ -66,7 +66,7 @@ Reply = TypeVar("Reply")
 def current_call() -> ServerStream[Any, Any]:
     """Return the call that this task or thread handles; raises :class:`LocalProtocolError` outside a handler."""
     call: ServerStream[Any, Any] | None = handled_call.get()
-    if call is None or is_outlived(call):
+    if call is None:
         raise LocalProtocolError("current_call() was called outside a handler")
     return call
 

@@ -287,10 +287,11 @@ async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
     assert users("admin", "guest") == ["admin", "none"]
 
 
-@pytest.mark.parametrize("is_shared", [False, True])
-async def test_connector_sees_the_call_that_opened_its_channel_only_until_that_ends(is_shared):
+async def test_connector_keeps_the_identity_that_opened_its_channel_but_no_deadline():
+    seen = []
+
     async def connect():
-        record("connector")
+        seen.append((current_identity(), inherited_deadline.get()))
         raise ConnectionRefusedError
 
     channel = Channel("127.0.0.1:1", codec=RawCodec(), connector=connect)
@@ -300,13 +301,11 @@ async def test_connector_sees_the_call_that_opened_its_channel_only_until_that_e
             await EchoStub(channel).unary(b"")
 
     async def open_channel():
+        assert inherited_deadline.get() is not None
         await channel.open()
         stack.push_async_callback(channel.aclose)
-        if not is_shared:
-            await use()
 
     async with gateway("a") as (_, call_as), AsyncExitStack() as stack:
-        await call_as("admin", open_channel)
-        if is_shared:
-            await call_as("guest", use)
-    assert users("connector") == ["none" if is_shared else "admin"]
+        await call_as("admin", open_channel, timeout=HANG)
+        await use()
+    assert seen[0] == ("admin", None)

@@ -29,7 +29,7 @@ every_protocol = pytest.mark.parametrize("protocol", ["grpc", "connect", "grpc-w
 def clock(monkeypatch):
     """The clock by which the server finds that a handler blocks."""
     clock = SimpleNamespace(now=0)
-    monkeypatch.setattr("orbit_net._rpc.server.blocking.perf_counter", lambda: clock.now, raising=False)
+    monkeypatch.setattr("orbit_net._rpc.server.blocking.perf_counter", lambda: clock.now)
     return clock
 
 

@@ -9,8 +9,8 @@ import anyio
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
-from orbit_net._rpc.call_variables import until_call_ends
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
+from orbit_net._rpc.deadline import detached
 from orbit_net._rpc.transport.security.credentials import Credentials, credentials_of
 from orbit_net.errors import ConfigurationError
 
@@ -49,7 +49,7 @@ class SubchannelPool(Openable):
 
     async def open(self) -> Self:
         """Open the pool. Its channels open connections on demand."""
-        with until_call_ends():
+        with detached():  # its tasks may outlive a handler that opens it
             await self._owner.open()
         self._tasks = self._owner
         return self

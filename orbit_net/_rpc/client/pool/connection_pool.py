@@ -17,7 +17,6 @@ from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import capable, duration, instance
-from orbit_net._rpc.call_variables import until_call_ends
 from orbit_net._rpc.client.balancer.config import check_balancing
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.channel_factory import SIZE_SETTING, ChannelFactory
@@ -27,6 +26,7 @@ from orbit_net._rpc.client.pool.endpoint import MAX_AGE, Endpoint, PoolContext
 from orbit_net._rpc.client.pool.pooled_connection import PooledConnection
 from orbit_net._rpc.client.pool.stats import PoolStats
 from orbit_net._rpc.client.resolver.registry import resolver_for
+from orbit_net._rpc.deadline import detached
 from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net.errors import ConfigurationError, ConnectError, NetworkError
@@ -167,7 +167,7 @@ class ConnectionPool(Openable):
     async def open(self) -> Self:
         """Open the pool and start its background tasks. Connections are opened on demand."""
         self._bind_loop()
-        with until_call_ends():
+        with detached():  # its tasks may outlive a handler that opens it
             await self._owner.open()
         if self._context.clock is anyio.current_time:
             self._context = replace(self._context, clock=current_backend().clock)  # the same clock, but faster
