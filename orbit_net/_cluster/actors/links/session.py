@@ -129,6 +129,8 @@ class StreamPeer:
             objection = self._gate.authorize(invocation, self._call.peer)
             if objection is not None:
                 return refusal(objection)
+        if invocation.method == REMIND:  # a reminder has no caller, whichever node finds that it is due
+            received.call_variables = None
         allowance, held = self._allowance, self._held
         if not is_node:
             received.client = self._host
@@ -309,6 +311,7 @@ class Session:
             return
         self.introduced = self.introduced or wire.source is not None
         received = Received(self, wire.message_id, wire.attempts)
+        received.call_variables = self._call_variables
         try:
             message = opened(wire)
         except DecodeError as error:
@@ -332,7 +335,6 @@ class Session:
         if wire.timeout_ms > 0:
             received.until = self._now() + wire.timeout_ms / 1_000
         received.lease = wire.lease
-        received.call_variables = self._call_variables
         # A peer may reuse a message ID. Track both requests, so that both are released when the stream ends.
         number = received.message_id
         self._asked[received if number in self._asked else number] = received
