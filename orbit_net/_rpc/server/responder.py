@@ -385,7 +385,8 @@ class Responder(Hooked, Generic[Reply]):
                 details = retry_details(status, message)
             template = NO_FIELDS if self._headers_sent else self._context.headers[None]
             lost = conclude(self._stream, template, status, message, details, extra)
-            if lost is not None:
+            context = self._context
+            if lost is not None and context.truncated_errors.count((self.method, lost[0]), context.timers.now()):
                 _log.error("%s of %s could not be sent: %s", lost[0], self.method, lost[1])
         self._trailers_sent = True
         self._status = status, message

@@ -166,3 +166,11 @@ async def test_huge_status_message_is_cut_before_it_is_escaped(monkeypatch, capl
     assert set(caught.value.message) == {"%"}
     assert 0 < sum(escaped) < 200_000
     assert "cannot send over " in caplog.text
+
+
+async def test_repeated_truncation_is_logged_once(caplog):
+    async with in_memory(Verbose(TEXTS["ascii"])) as (_, _, stub):
+        for _ in range(3):
+            with pytest.raises(RpcError, match="NOT_FOUND"):
+                await stub.unary(b"x")
+    assert caplog.text.count("could not be sent") == 1
