@@ -29,7 +29,7 @@ from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE, TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
-from orbit_net._rpc.transport.security.x509 import validity_of
+from orbit_net._rpc.transport.security.x509 import contains_der, issuer_expiry, validity_of
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -148,7 +148,11 @@ def _describe_pair(error: ssl.SSLError, certificate: Pem, key: Pem, password: st
 
 def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
     if config.ca is not None:
-        return Roots(_narrow(_read(config.ca, "ca", seen)), _name(config.ca))
+        pem = _narrow(_read(config.ca, "ca", seen))
+        roots = Roots(pem, _name(config.ca))
+        if contains_der(pem):
+            _log.warning("the ca %s holds a CRL or certificate in DER, which is ignored: convert it to PEM", roots.name)
+        return roots
     if file := os.environ.get(_ROOTS):
         try:
             content = _read(file, "file", None)
@@ -388,6 +392,11 @@ class Credentials:
                     raise ConfigurationError(f"the certificate {_name(certificate)} {fault}")
                 _log.warning("peers will reject the certificate %s: it %s", _name(certificate), fault)
                 return
+            expiry = issuer_expiry(chain)
+            if expiry is not None and expiry < now:  # no error: peers may trust a newer certificate of that issuer
+                _log.warning(
+                    "peers may reject the chain %s: its intermediate expired at %s", _name(certificate), expiry
+                )
             ends.append(end)
         self._valid_until = min(ends, default=None)
 

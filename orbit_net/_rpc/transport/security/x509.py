@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -14,6 +15,8 @@ _INTEGER: Final = 0x02
 _UTC_TIME: Final = 0x17
 _SEQUENCE: Final = 0x30
 _VERSION: Final = 0xA0
+_DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
+"""A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
 
 
 class CertificateId(NamedTuple):
@@ -34,6 +37,27 @@ def validity_of(chain: bytes) -> tuple[datetime, datetime]:
     _serial, _algorithm, _issuer, validity, *_ = _signed_fields(leaf, _VERSION)
     start, end = _elements(validity.content)
     return _time(start), _time(end)
+
+
+def issuer_expiry(chain: bytes) -> datetime | None:
+    """Return when the issuer of the first certificate in PEM expires, or None if the chain lacks it or is malformed.
+
+    Certificates further up do not count: they may be cross-signatures of a root that peers trust directly.
+    """
+    ends = []
+    with suppress(ValueError):
+        leaf, *others = _blocks(chain, b"CERTIFICATE")
+        for other in others:
+            _serial, _algorithm, issuer, validity, subject, *_ = _signed_fields(other, _VERSION)
+            if subject.content == id_of(leaf).issuer and subject != issuer:  # peers use their own copy of a root
+                _start, end = _elements(validity.content)
+                ends.append(_time(end))
+    return max(ends, default=None)
+
+
+def contains_der(pem: bytes) -> bool:
+    """Return whether a binary certificate or CRL stands among the PEM blocks."""
+    return _DER_START.search(pem) is not None
 
 
 def id_of(certificate: bytes) -> CertificateId:

@@ -1,6 +1,7 @@
 """Bad reloads, revocation lists, contexts chosen by SNI, and the log of failed handshakes."""
 
 import ssl
+from base64 import b64decode
 from contextlib import asynccontextmanager, suppress
 
 import anyio
@@ -84,6 +85,23 @@ async def test_crl_in_ca_rejects_only_the_listed_peers(site, protocol, caplog):
         wary = site.for_client(site.authority.issue(), ca=ca + site.authority.revoke(site.server))
         with pytest.raises(RpcError, match="server's certificate is revoked"):
             await call(target, wary, protocol=protocol)
+
+
+def test_crl_in_der_is_logged(site, caplog):
+    crl = site.authority.revoke(site.client)
+    Server([], tls=site.for_mtls(ca="# Zürich 0ä\n".encode() + site.authority.pem + crl))
+    assert "DER" not in caplog.text
+    Server([], tls=site.for_mtls(ca=site.authority.pem + b64decode(crl.split(b"-----")[2])))
+    assert "in DER, which is ignored" in caplog.text
+
+
+def test_expired_intermediate_is_logged_unless_it_is_redundant(site, caplog):
+    expired = site.stranger.expired("test authority").chain
+    valid = site.stranger.issue("test authority").chain
+    cross_signature = site.authority.expired("another authority").chain
+    for rest in (valid + cross_signature, expired + valid, expired):
+        Server([], tls=site.for_server(certificate=site.server.chain + rest))
+        assert ("its intermediate expired" in caplog.text) == (rest == expired)
 
 
 def test_truncated_certificate_or_crl_is_a_value_error(site):
