@@ -159,7 +159,9 @@ def _is_failing(status: Any) -> bool:
 
 
 def starts_with_false(result: Any) -> bool:
-    """Return whether a result has the form ``(False, reason)``, which is a true value."""
+    """Return whether a result has the form ``(False, reason)`` or ``(None, reason)``, which is a true value."""
+    if type(result) in (tuple, list) and len(result) == 2 and type(result[1]) is str:
+        return result[0] is False or result[0] is None
     return issubclass(type(result), tuple) and len(result) > 0 and result[0] is False
 
 

@@ -68,7 +68,7 @@ class ClusterSecurity:
         authorize: Called with each remote :class:`~orbit_net.model.Invocation`, and each call that reads cluster state.
             It returns None to allow it or a reason to deny it, and must not block. An exception is logged and denies.
             :func:`~orbit_net.server.current_call` identifies the caller. The nodes' own messages about reminders,
-            repairs and transactions of durable actors are exempt.
+            repairs and transactions of durable actors are exempt, and so are the application's own gRPC services.
         trusted: Networks, such as ``"10.1.0.0/16"``, whose hosts need no authentication. Orbit-RS nodes need this.
         trust_loopback: Whether a caller on loopback or a Unix socket is an operator. Set it to False if a proxy or
             sidecar runs on the node's machine: operators must then authenticate as a member.

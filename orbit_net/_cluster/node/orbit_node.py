@@ -124,7 +124,8 @@ class OrbitNode(Openable):
         self.directory = parts.directory
         self.health = HealthRegistry()
         self._links = LinkStates()
-        self._readiness = Readiness(parts, self.health, service_names(services))
+        names = service_names(services)
+        self._readiness = Readiness(parts, self.health, names)
         self._operators = OperatorService(parts, self._readiness, self._links, self.leave, self._load_transactions)
         self.raft: RaftConsensus | None = None
         if config.has_raft:
@@ -144,6 +145,7 @@ class OrbitNode(Openable):
         if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
             interceptors = [ClientGate(parts, authenticate), *interceptors]
         self._authenticates = authenticate is not None
+        self._unguarded_services = [] if interceptors else names
         self.server = channelz.add(self._new_server(services, interceptors, channelz))
         self._shutdown = Shutdown(parts, self.server, self._readiness)
         self._page = _new_page(config.telemetry.metrics, self.metrics)
@@ -271,7 +273,7 @@ class OrbitNode(Openable):
         return self
 
     async def _open_parts(self) -> None:
-        check_security(self._parts)
+        check_security(self._parts, authenticates=self._authenticates, unguarded_services=self._unguarded_services)
         if self.config.folder is not None:
             await to_thread.run_sync(check_folder, Path(self.config.folder), NODE)
         self._links.open()

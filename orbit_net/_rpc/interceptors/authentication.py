@@ -121,8 +121,8 @@ def _unless_denial(identity: Any, method: str) -> Any:
         if not is_record(identity):
             return _misused(method, f"verify returned a {type(identity).__name__}; to reject a token, return None")
         warn_of_unclear_result("verify", "a named tuple with an identity and an error")
-    if type(identity) is tuple and starts_with_false(identity):  # it may also be (is_admin, name)
-        warn_of_unclear_result("verify", "a tuple that starts with False")
+    if type(identity) in (tuple, list) and starts_with_false(identity):  # it may also be (is_admin, name)
+        warn_of_unclear_result("verify", f"a {type(identity).__name__} that starts with {identity[0]}")
     return identity
 
 

@@ -45,7 +45,17 @@ DENIALS = [
     Login(None, ValueError("hush")),
     rpc.Status(code=16),
 ]
-IDENTITIES = [True, "ann", ("ann", "admin"), (None, "ann"), 401, Status.OK, enum.Enum("Status", "ACTIVE").ACTIVE]
+WITH_REASON = [(False, "why"), (None, "why"), [False, "why"]]
+IDENTITIES = [
+    True,
+    "ann",
+    ("ann", "admin"),
+    (None, 7),
+    ["", "ann"],
+    401,
+    Status.OK,
+    enum.Enum("Status", "ACTIVE").ACTIVE,
+]
 IDENTITIES += [Mock(spec=Login), Login("ann", None), type("Status", (), {"code": 1, "details": "active"})()]
 
 
@@ -73,20 +83,21 @@ async def test_verify_admits_identities_and_no_denial(protocol, caplog):
     assert "hush" not in caplog.text
 
 
-async def test_named_identity_with_an_error_field_is_admitted_with_a_warning(caplog):
+@pytest.mark.parametrize("result", [Login("ann", HTTPStatus.NOT_FOUND), *WITH_REASON])
+async def test_identity_that_may_be_a_denial_is_admitted_with_a_warning(result, caplog):
     async def verify(token):
-        return Login("ann", HTTPStatus.NOT_FOUND)
+        return result
 
     warn_of_unclear_result.cache_clear()
     async with Server([Echo()], codec=RawCodec(), interceptors=[BearerAuthentication(verify)]) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target, codec=RawCodec()) as channel:
             await EchoStub(channel, metadata={"authorization": "Bearer hush"}, timeout=HANG).unary(b"")
-    assert "an identity and an error, which admits the caller" in caplog.text
+    assert "which admits the caller" in caplog.text
 
 
 async def test_allow_and_authorize_deny_alike():
-    hooks = [lambda _, result=result: result for result in (*DENIALS, (False, "why"))]
+    hooks = [lambda _, result=result: result for result in (*DENIALS, *WITH_REASON)]
     for gate in map(gate_of, [*hooks, {}.__getitem__]):
         assert not gate.includes(OTHER)
         assert gate.authorize(None, Peer(None))

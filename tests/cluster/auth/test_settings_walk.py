@@ -22,6 +22,7 @@ from orbit_net._cluster.node.configuration.unused import SECURITY_KEYS, unused_s
 from orbit_net._rpc.server.startup import Startup
 from orbit_net._tools.cli.node import program, serve
 from orbit_net._tools.cli.node.application import new_server
+from orbit_net._tools.cli.node.demands import check_server
 from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib.server import Server as GrpclibServer
@@ -40,6 +41,7 @@ from orbit_net.server import (
     serve_workers,
 )
 from support.certificates import Authority, Site
+from support.echo import Echo
 
 pytestmark = pytest.mark.anyio
 
@@ -139,11 +141,11 @@ def outcome(caplog):
     return of
 
 
-async def start_node(file=None, *, environment=None, hooks=None, authenticate=None, **given):
+async def start_node(file=None, *, environment=None, hooks=None, authenticate=None, services=(), **given):
     config = NodeConfig.load(file, environment=environment or {}, node=NODE, **given)
     if hooks:
         config = replace(config, security=ClusterSecurity(**hooks))
-    async with OrbitNode(config, authenticate=authenticate):
+    async with OrbitNode(config, services, authenticate=authenticate):
         pass
 
 
@@ -180,6 +182,15 @@ async def test_combinations_on_a_node(site, outcome):
         (WORKS, {"security": {**tls, "client_verification": "required"}, "environment": variable}),
         (WORKS, {"security": {**secret, "trust_loopback": False}, "web": proxy}),
         (WORKS, {"web": {**proxy, "enabled": False}}),
+        (WORKS, {"hooks": {"authorize": str}}),
+        (WORKS, {"hooks": {"authorize": str}, "services": [Echo()], "authenticate": BearerAuthentication(bool)}),
+        (WORKS, {"security": {"secrets": [], "trusted": ["127.0.0.1"]}, "services": [Echo()]}),
+        (WORKS, {"security": {"secrets": ["$k3Jx9{Qw}7Lm2Zp0a"]}}),
+        (WARNS, {"hooks": {"authorize": str}, "services": [Echo()]}),
+        (WARNS, {"security": {"trusted": ["127.0.0.1"]}, "authenticate": BearerAuthentication(bool)}),
+        (WARNS, {"security": {"secrets": []}}),
+        (WARNS, {"security": {"secrets": ["${hush_cluster_secret}"]}}),
+        (WARNS, {"security": {"secrets": ["replace with 16 or more random bytes"]}}),
         (WARNS, {"security": tls}),
         (WARNS, {"security": {"client_verification": "optional"}}),
         (WARNS, {"security": {"client_verification": "none"}, "environment": variable}),
@@ -245,6 +256,14 @@ async def test_serve_accepts_a_server_that_passes_tls_to_listen(site, monkeypatc
     monkeypatch.setenv("ORBIT_NET_SECURITY_CLIENT_VERIFICATION", "required")
     async with new_server("walked:lifespan") as server:
         assert server.addresses
+
+
+@pytest.mark.parametrize(("name", "warns"), [("CONFG", True), ("SECURTY_CA", True), ("VERSION", False)])
+def test_plain_server_warns_of_a_misspelt_variable(name, warns, monkeypatch, caplog):
+    monkeypatch.setenv(f"ORBIT_NET_{name}", SECRET)
+    check_server(may_have_tls=False)
+    assert ("is not known" in caplog.text) == warns
+    assert "hush" not in caplog.text
 
 
 def test_default_settings_are_plain_data():

@@ -7,6 +7,7 @@ merely unused gets a warning, whose text comes from here.
 from __future__ import annotations
 
 import logging
+import re
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.auth.cluster_security import includes_loopback
@@ -32,6 +33,8 @@ SECURITY_KEYS: Final = (
     *(f"web.{name}" for name in _OF_WEB),
 )
 """The keys that decide who gets access."""
+_PLACEHOLDER: Final = re.compile(r"\$\{\w+(:?[-?].*)?\}|\$\(.+\)|\$[A-Z_]+|\{\{.+\}\}|replace with .+")
+"""A variable that a shell or template was meant to expand, or the manual's sample of a secret."""
 
 
 def warn(texts: Iterable[str]) -> None:
@@ -56,6 +59,12 @@ def unused_keys(settings: Settings) -> Iterator[str]:
     for name in SECURITY_KEYS:
         if keys[name].ignores_variable:
             yield f"${KEYS[name].variable} has no effect: {keys[name].place} sets {name}, and takes precedence"
+    secrets = keys["security.secrets"]
+    if any(isinstance(secret, str) and _PLACEHOLDER.fullmatch(secret) for secret in secrets.value):
+        yield f"security.secrets ({secrets.place}) has a placeholder or an unexpanded variable, which anyone can guess"
+    stated = [name for name in SECURITY_KEYS if name.startswith("security.") and keys[name].place != DEFAULT]
+    if stated == ["security.secrets"] and not secrets.value:
+        yield f"security.secrets ({secrets.place}) is empty, so it authenticates no node"
 
 
 def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[str]:

@@ -11,6 +11,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import capable
+from orbit_net._cluster.auth.cluster_security import includes_loopback
 from orbit_net._cluster.node.configuration.unused import authenticates_nodes, unused_settings, warn
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._rpc.call_variables import caller_identity
@@ -48,7 +49,7 @@ def _check_interceptor(authenticate: Callable[..., object]) -> None:
         raise ConfigurationError("BearerToken is for clients: pass authenticate=BearerAuthentication(verify)")
 
 
-def check_security(parts: NodeParts) -> None:
+def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services: list[str]) -> None:
     """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out."""
     config = parts.config
     security = config.security
@@ -58,6 +59,13 @@ def check_security(parts: NodeParts) -> None:
             "set security.secrets, or security.client_verification"
         )
     warn(unused_settings(config, serves_keyspace=config.has_raft and parts.state_machine is None))
+    if security is None:
+        return
+    if security.authorize is not None and unguarded_services:
+        names = ", ".join(unguarded_services)
+        warn([f"authorize is not called for your own services ({names}): pass authenticate= or interceptors="])
+    if authenticates and security.identify is None and includes_loopback(security.trusted):
+        warn(["security.trusted includes loopback, so local clients count as nodes and invoke actors without a token"])
 
 
 def warn_if_unprotected(parts: NodeParts) -> None:

@@ -6,11 +6,12 @@ A plain server reads no configuration, and an application may build its own node
 from __future__ import annotations
 
 import os
+from difflib import get_close_matches
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.node.configuration.keys import KEYS
-from orbit_net._cluster.node.configuration.sources import read_settings
+from orbit_net._cluster.node.configuration.keys import KEYS, PREFIX, REQUIRED
+from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE, read_settings
 from orbit_net._cluster.node.configuration.unused import SECURITY_KEYS, changed_keys, unused_keys, warn
 from orbit_net.errors import ConfigurationError
 
@@ -24,6 +25,8 @@ _ATTRIBUTES: Final = {
     **{f"security.{name}": f"security.tls.{name}" for name in _OF_TLS},
 }
 """The attribute of ``NodeConfig`` for each key that has another name there."""
+_MISSPELLING: Final = 0.85
+"""The similarity of a variable's name with about one wrong letter in seven. Others may be the application's own."""
 
 
 def check_server(*, may_have_tls: bool) -> None:
@@ -42,6 +45,17 @@ def check_server(*, may_have_tls: bool) -> None:
             )
         is_plaintext = name == "security.certificate" and not may_have_tls
         warn([f"{text}: this server serves plaintext" if is_plaintext else text])
+    _warn_of_misspellings(settings)
+
+
+def _warn_of_misspellings(settings: Settings) -> None:
+    """Warn of unknown variables that resemble one which would secure the server, or make it a node."""
+    variables = [FILE_VARIABLE, *(KEYS[name].variable for name in (REQUIRED, *SECURITY_KEYS))]
+    known = [variable.removeprefix(PREFIX) for variable in variables]
+    for mistake in settings.mistakes:
+        if mistake.key.startswith(PREFIX):
+            matches = get_close_matches(mistake.key.removeprefix(PREFIX), known, 1, _MISSPELLING)
+            warn(f"${mistake.key} is not known; the nearest is ${PREFIX}{match}" for match in matches)
 
 
 def check_node(settings: Settings, loaded: NodeConfig | None, used: NodeConfig) -> None:
