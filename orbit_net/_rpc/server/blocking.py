@@ -36,8 +36,8 @@ _ASYNC_TYPE: Final = re.compile(r"\b(Awaitable|Coroutine|Async(Iter|Gen))|\b(Fut
 _BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search
 _NO_LOOP: Final = re.compile(r"no (running|current) event loop|async(hronous)? (context|event loop)").search
 """The errors of asyncio, trio, anyio and sniffio for a call outside their event loop."""
-_LOOP_IN_USE: Final = re.compile(r"event loop is already running|called from a running event loop").search
-"""The errors of asyncio for ``run_until_complete`` and ``run`` inside its event loop."""
+_LOOP_IN_USE: Final = re.compile(r"loop is already running|from a running event loop|call it from a thread").search
+"""The errors of asyncio's ``run_until_complete`` and ``run``, and of ``trio.from_thread``, inside an event loop."""
 _STALL: Final = 0.02
 """Seconds on the event loop that show a method to be blocking code. A wait for the GIL or a CPU is usually shorter."""
 
@@ -169,9 +169,8 @@ class PlainMethod:
         started = perf_counter()
         try:
             result = self._method(argument)
-        except (ConfigurationError, RuntimeError) as error:
-            # A blocking stub raises ConfigurationError on the loop of the server that it calls.
-            if isinstance(error, ConfigurationError) or _LOOP_IN_USE(str(error)):
+        except Exception as error:
+            if _needs_thread(error) or perf_counter() - started > self._stall:
                 self._start_trial()
             raise
         if perf_counter() - started > self._stall and not _is_async(result):
@@ -196,6 +195,7 @@ class PlainMethod:
     def _call(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
         if self._is_decided and not self._blocks:  # decided while this call waited for its thread
             return _NOT_CALLED
+        is_in_trial = self._has_had_trial
         started = perf_counter()
         try:
             result = self._method(argument)
@@ -206,6 +206,8 @@ class PlainMethod:
             has_read = self._client_streaming and stream._received > 0  # noqa: SLF001
             self._decide(blocks=has_read)
             if self._has_had_trial and not has_read:
+                if not is_in_trial:  # it began with the first call, so it says nothing about later ones
+                    return _NEEDS_LOOP
                 self._blocks = False
             if self._blocks or has_read:
                 raise
@@ -222,6 +224,12 @@ class PlainMethod:
 _SENT: Final = object()
 _NEEDS_LOOP: Final = object()
 _NOT_CALLED: Final = object()
+
+
+def _needs_thread(error: Exception) -> bool:
+    if isinstance(error, ConfigurationError):  # from a blocking stub on the loop of the server that it calls
+        return True
+    return isinstance(error, RuntimeError) and bool(_LOOP_IN_USE(str(error)))
 
 
 def _is_async(result: object) -> bool:

@@ -274,6 +274,51 @@ async def test_handler_that_blocks_the_loop_returns_to_threads_once(requests, pl
             assert runs == expected.split()
 
 
+async def test_stall_that_ends_in_an_error_returns_the_handler_to_threads(clock):
+    loop_thread = threading.current_thread()
+
+    class Service(Echo):
+        def unary(self, request):
+            if request == b"first":
+                anyio.current_time()
+            elif threading.current_thread() is loop_thread:
+                clock.now += 1
+                raise TimeoutError
+            return request
+
+    async with serving(Service()) as stub:
+        await stub.unary(b"first")
+        with pytest.raises(RpcError):
+            await stub.unary(b"second")
+        assert await stub.unary(b"third") == b"third"
+
+
+async def test_late_one_of_two_first_calls_does_not_end_the_trial_in_threads(clock):
+    loop_thread = threading.current_thread()
+    entered, released = threading.Event(), threading.Event()
+
+    class Service(Echo):
+        def unary(self, request):
+            if request == b"late":
+                entered.set()
+                released.wait(HANG)
+            if request != b"ordinary":
+                anyio.current_time()
+            clock.now += 1
+            return b"loop" if threading.current_thread() is loop_thread else b"thread"
+
+    async def late():
+        await stub.unary(b"late")
+
+    async with serving(Service()) as stub:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(late)
+            await anyio.to_thread.run_sync(entered.wait, HANG)
+            await stub.unary(b"first")
+            released.set()
+        assert await stub.unary(b"ordinary") == b"thread"
+
+
 async def test_handler_reads_its_request_through_a_hook_after_sending_an_error():
     audited = []
 
