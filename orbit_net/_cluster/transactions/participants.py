@@ -36,6 +36,7 @@ from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import coordinator_of
+from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import (
     ClusterError,
     ConfigurationError,
@@ -357,7 +358,8 @@ class DurableParticipants(Openable):
 
     def _release(self, decide: Callable[..., Effects[VoteRecord]], *args: Any) -> Effects[VoteRecord]:
         """Apply a decision outside the current call, because it runs the operations that have waited for the lock."""
-        return self._driver.tasks.context.copy().run(decide, *args)
+        with outside_call():
+            return decide(*args)
 
     async def prepare(
         self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]

@@ -1,6 +1,7 @@
 """An actor's turn sees the call, the identity and the trace of its own caller, and no deadline."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
 from random import Random
@@ -262,12 +263,16 @@ async def test_actor_sees_its_node_without_a_handler(inherits):
 
 
 async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
+    rounding = ContextVar("rounding", default="lost")
+    roundings = []
+
     class Account:
         def initial(self, actor):
             return 0
 
         def apply(self, state, operation):
             record(operation.operation_type)
+            roundings.append(rounding.get())
             return state
 
     account = AddressableReference("Account", StringKey("shared"))
@@ -276,6 +281,10 @@ async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
         operations = [TransactionOperation("1", account, user)]
         await call_as(user, lambda: participants.prepare(account, transaction, operations))
 
+    async def commit():
+        rounding.set("kept")
+        await participants.commit(account, younger)
+
     older, younger = sorted((TransactionId.new(NodeId("a")) for _ in range(2)), key=lambda each: each.rank)
     async with gateway("a") as (_, call_as), DurableParticipants(NodeId("a")) as participants:
         participants.register("Account", Account())
@@ -283,8 +292,9 @@ async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(prepare, "guest", older)
             await until(lambda: len(participants._calls) == 1)
-            await call_as("admin", lambda: participants.commit(account, younger))
+            await call_as("admin", commit)
     assert users("admin", "guest") == ["admin", "none"]
+    assert roundings[-1] == "kept"
 
 
 async def test_connector_keeps_the_identity_that_opened_its_channel_but_no_deadline():
