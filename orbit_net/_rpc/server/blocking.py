@@ -115,6 +115,7 @@ class PlainMethod:
         "_method",
         "_server_streaming",
         "_stall",
+        "_was_async",
     )
 
     def __init__(self, method: Callable[[Any], Any], cardinality: Cardinality) -> None:
@@ -125,6 +126,7 @@ class PlainMethod:
         self._is_decided: bool = getattr(method, "__orbit_blocking__", False)
         self._has_had_trial = False
         self._stall = _STALL
+        self._was_async = False
 
     async def handle(self, stream: ServerStream[Any, Any]) -> None:
         """Call the method and send its responses."""
@@ -170,10 +172,11 @@ class PlainMethod:
         try:
             result = self._method(argument)
         except Exception as error:
-            if _needs_thread(error) or perf_counter() - started > self._stall:
+            if not self._was_async and (_needs_thread(error) or perf_counter() - started > self._stall):
                 self._start_trial()
             raise
-        if perf_counter() - started > self._stall and not _is_async(result):
+        self._was_async = _is_async(result)
+        if perf_counter() - started > self._stall and not self._was_async:
             self._start_trial()
         return result
 

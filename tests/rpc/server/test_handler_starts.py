@@ -293,6 +293,25 @@ async def test_stall_that_ends_in_an_error_returns_the_handler_to_threads(clock)
         assert await stub.unary(b"third") == b"third"
 
 
+async def test_slow_error_does_not_move_a_handler_that_returns_awaitables(clock):
+    threads = set()
+
+    class Service(Echo):
+        def unary(self, request) -> Awaitable[bytes]:
+            threads.add(threading.current_thread())
+            if request == b"bad":
+                clock.now += 1
+                current_call().abort(Status.UNAUTHENTICATED)
+            return super().unary(request)
+
+    async with serving(Service()) as stub:
+        await stub.unary(b"")
+        with pytest.raises(RpcError, match="UNAUTHENTICATED"):
+            await stub.unary(b"bad")
+        await stub.unary(b"")
+    assert threads == {threading.current_thread()}
+
+
 async def test_late_one_of_two_first_calls_does_not_end_the_trial_in_threads(clock):
     loop_thread = threading.current_thread()
     entered, released = threading.Event(), threading.Event()
