@@ -538,6 +538,9 @@ class _AlpnAfterSni:
     def __init__(self, choose: Callable[..., int | None]) -> None:
         self._choose = choose
 
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._choose, name)  # the program may reach its callback object through the context
+
     def __call__(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, first: object) -> int | None:
         alert = self._choose(connection, name, first)
         if connection.context is not first and (alpn := _accepting.get()):

@@ -79,7 +79,9 @@ def revoked_in(pem: bytes) -> frozenset[CertificateId]:
 
 
 def _blocks(pem: bytes, label: bytes) -> list[bytes]:
-    return [b64decode(text) for text in re.findall(b"-----BEGIN " + label + b"-----([^-]*)", pem)]
+    """Return the content of the PEM blocks with this label, except those that are commented out."""
+    pattern = rb"(?m)^[^#\n]*?-----BEGIN " + label + b"-----([^-]*)"
+    return [b64decode(text) for text in re.findall(pattern, pem)]
 
 
 def _signed_fields(der: bytes, version_tag: int) -> list[_Element]:

@@ -104,6 +104,13 @@ def test_expired_intermediate_is_logged_unless_it_is_redundant(site, caplog):
         assert ("its intermediate expired" in caplog.text) == (rest == expired)
 
 
+def test_blocks_that_are_commented_out_are_ignored(site):
+    old = site.authority.expired().chain + site.authority.revoke(site.client)
+    pem = b"".join(b"# " + line for line in old.splitlines(keepends=True)) + site.server.chain
+    assert validity_of(pem) == validity_of(site.server.chain)
+    assert not revoked_in(pem)
+
+
 def test_truncated_certificate_or_crl_is_a_value_error(site):
     assert validity_of(site.server.chain)[1] == (NOW + DAY).replace(microsecond=0)
     assert not revoked_in(site.authority.revoke())
@@ -120,6 +127,7 @@ async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certifi
     first.sni_callback = lambda connection, name, _: setattr(connection, "context", chosen)
     async with serving(first) as (_, target):
         await call(target, site.for_client(server_name="localhost"))
+        assert first.sni_callback.__name__ == "<lambda>"
         chosen.verify_mode = ssl.CERT_REQUIRED
         with pytest.raises(RpcError):
             await call(target, site.for_client(server_name="localhost"))
