@@ -119,7 +119,9 @@ def approves(name: str, result: object) -> bool:
     if is_pending(result):
         _log.error("access denied: %s", not_run(name, result))
         return False
-    if is_error(result) or starts_with_false(result):
+    if is_error(result) and is_record(result):
+        warn_of_unclear_result(name, "a named tuple with an identity and an error")
+    elif is_error(result) or starts_with_false(result):
         _log.error("access denied: %s returned a %s; it must return False to deny", name, type(result).__name__)
         return False
     if result and isinstance(result, str):

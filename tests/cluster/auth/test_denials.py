@@ -110,6 +110,10 @@ def test_allow_that_returns_text_warns_once(caplog):
     assert caplog.text.count("returned a str, which admits the caller") == 1
 
 
+def test_allow_admits_a_record_with_an_error_field():
+    assert gate_of(lambda _: Login("node", OSError())).includes(OTHER)
+
+
 def test_allow_never_makes_a_client_a_member():
     gate = gate_of(lambda _: True)
     assert not gate.includes(NodeId("0123456789abcdef", "client"))
