@@ -536,13 +536,17 @@ class _AlpnAfterSni:
     """Wraps an SNI callback. OpenSSL takes the ALPN protocols from the context that the callback chooses."""
 
     def __init__(self, choose: Callable[..., int | None]) -> None:
-        self._choose = choose
+        vars(self)["_choose"] = choose
 
+    # The program may reach its callback object through the context.
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._choose, name)  # the program may reach its callback object through the context
+        return getattr(object.__getattribute__(self, "_choose"), name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._choose, name, value)
 
     def __call__(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, first: object) -> int | None:
-        alert = self._choose(connection, name, first)
+        alert: int | None = self._choose(connection, name, first)
         if connection.context is not first and (alpn := _accepting.get()):
             connection.context.set_alpn_protocols(alpn)
         return alert

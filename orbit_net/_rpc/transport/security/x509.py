@@ -80,7 +80,9 @@ def revoked_in(pem: bytes) -> frozenset[CertificateId]:
 
 def _blocks(pem: bytes, label: bytes) -> list[bytes]:
     """Return the content of the PEM blocks with this label, except those that are commented out."""
-    pattern = rb"(?m)^[^#\n]*?-----BEGIN " + label + b"-----([^-]*)"
+    # OpenSSL skips an indented certificate. An indented CRL counts, so that this slip admits no revoked peer.
+    indentation = rb"[ \t]*" if label == b"X509 CRL" else b""
+    pattern = rb"(?m)^(?:\xef\xbb\xbf)?" + indentation + b"-----BEGIN " + label + b"-----([^-]*)"
     return [b64decode(text) for text in re.findall(pattern, pem)]
 
 

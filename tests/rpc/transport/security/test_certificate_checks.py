@@ -104,11 +104,12 @@ def test_expired_intermediate_is_logged_unless_it_is_redundant(site, caplog):
         assert ("its intermediate expired" in caplog.text) == (rest == expired)
 
 
-def test_blocks_that_are_commented_out_are_ignored(site):
+@pytest.mark.parametrize("prefix", [b"# ", b"// ", b"  "])
+def test_commented_blocks_are_ignored_but_an_indented_crl_counts(site, prefix):
     old = site.authority.expired().chain + site.authority.revoke(site.client)
-    pem = b"".join(b"# " + line for line in old.splitlines(keepends=True)) + site.server.chain
+    pem = b"".join(prefix + line for line in old.splitlines(keepends=True)) + site.server.chain
     assert validity_of(pem) == validity_of(site.server.chain)
-    assert not revoked_in(pem)
+    assert bool(revoked_in(pem)) == prefix.isspace()
 
 
 def test_truncated_certificate_or_crl_is_a_value_error(site):
@@ -125,9 +126,11 @@ async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certifi
     first.load_cert_chain(*site.stranger.issue().write(site.directory).values())
     chosen.load_cert_chain(*site.server.write(site.directory).values())
     first.sni_callback = lambda connection, name, _: setattr(connection, "context", chosen)
+    choose = first.sni_callback
     async with serving(first) as (_, target):
         await call(target, site.for_client(server_name="localhost"))
-        assert first.sni_callback.__name__ == "<lambda>"
+        first.sni_callback.generation = 2
+        assert choose.generation == first.sni_callback.generation == 2
         chosen.verify_mode = ssl.CERT_REQUIRED
         with pytest.raises(RpcError):
             await call(target, site.for_client(server_name="localhost"))
