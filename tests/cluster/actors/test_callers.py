@@ -1,5 +1,6 @@
 """An actor's turn sees the call, the identity and the trace of its own caller, and no deadline."""
 
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -9,7 +10,6 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
-from opentelemetry.trace import get_current_span
 
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._rpc.deadline import inherited_deadline
@@ -26,7 +26,6 @@ from support.cluster import cluster
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
 from support.settle import until
-from support.spans import recorded
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -40,7 +39,9 @@ def _clear():
 
 
 def record(label):
-    view = SimpleNamespace(deadline=inherited_deadline.get(), trace=get_current_span().get_span_context().trace_id)
+    view = SimpleNamespace(deadline=inherited_deadline.get())
+    if trace := sys.modules.get("opentelemetry.trace"):  # only the main interpreter has it
+        view.trace = trace.get_current_span().get_span_context().trace_id
     for name, read in (("user", current_identity), ("call", current_call)):
         try:
             setattr(view, name, read())
@@ -119,7 +120,10 @@ async def test_turn_sees_its_own_caller_unless_inherit_context_is_off(method, in
     assert seen["third"].call == "none"
 
 
+@pytest.mark.once
 async def test_timer_sees_its_setter_hooks_see_the_first_caller_and_a_reminder_sees_none():
+    from support.spans import recorded
+
     with recorded():
         async with gateway("a") as ([node], call_as):
             node._parts.durable().clock = lambda: 2e9 + anyio.current_time()
@@ -204,9 +208,12 @@ async def test_invocation_that_misses_an_inherited_deadline_names_detached():
         await call_as("ann", submit, timeout=1)
 
 
+@pytest.mark.once
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_interleaved_users_see_only_their_own_identity_deadline_and_trace(seed):
+    from support.spans import recorded
+
     random = Random(seed)
     local = []
 
