@@ -39,7 +39,7 @@ __all__ = ["generate", "main"]
 _CAPABILITIES = number(2, 0b11) + number(3, min(Edition)) + number(4, max(Edition))
 """FEATURE_PROTO3_OPTIONAL and FEATURE_SUPPORTS_EDITIONS, and the range of editions."""
 _LIKELY_FOLDERS = ("", "*/", "*/*/")
-"""Where an unknown output folder is sought: as deep as ``src/generated``, without walking a whole project."""
+"""Where to search for an unknown output folder: as deep as ``src/generated``, without walking a whole project."""
 
 
 def main() -> None:

@@ -57,7 +57,7 @@ Seen = dict[object, os.stat_result]
 _LOAD_TIMEOUT: Final = 60.0
 """Seconds that a thread waits for another that is loading the same credentials."""
 _CLOCK_SKEW: Final = timedelta(minutes=1)
-"""How far in the future a new certificate may start: its issuer's clock may be ahead of ours."""
+"""How far in the future a new certificate may start: its issuer's clock may be ahead of the local clock."""
 _MAX_OWN_CAS: Final = 10
 """A context with more CAs has loaded the public roots, which show no intent to verify clients."""
 
