@@ -1,11 +1,12 @@
 """Many cheap pieces of input do not add up to a long pass of the event loop, and connections take turns.
 
-Only the pieces advance the stopwatch, so the tests count work per pass.
+Only the pieces advance the stopwatch, so the tests count work per pass. The event loop runs in virtual time: a timer
+that fired on a slow machine would add a task to some pass, and so change trio's order of all later passes.
 """
 
 import gzip
 import ssl
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 
 import anyio
@@ -39,6 +40,8 @@ COST = 0.004
 COSTLY = b"costly" * 100
 FEW = 24
 """Pieces of that cost in a pass: three in each of two windows and a few late ones, twice if trio reverses its order."""
+MAX_PASSES = 100_000
+"""Ends a test that hangs. No timeout can, because virtual time stands still while a task counts the passes."""
 
 
 class Work:
@@ -57,6 +60,7 @@ class Work:
             before = self.pieces
             await anyio.lowlevel.checkpoint()
             self.passes += 1
+            assert self.passes < MAX_PASSES, "the test hangs"
             self.longest = max(self.longest, self.pieces - before)
 
     async def reach(self, pieces):
@@ -103,19 +107,19 @@ class Sink(Echo):
 
 
 @pytest.fixture
-def work(monkeypatch):
+def work(monkeypatch, virtual_time):
     work = Work()
+    monkeypatch.setattr("orbit_net.testing.clock._stopped_by", nullcontext)  # leaves the stopwatch to the pieces
     monkeypatch.setattr(stopwatch, "now", lambda: work.seconds)
     return work
 
 
 @asynccontextmanager
 async def watched(work):
-    with anyio.fail_after(HANG):
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(work.watch)
-            yield tasks
-            tasks.cancel_scope.cancel()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(work.watch)
+        yield tasks
+        tasks.cancel_scope.cancel()
 
 
 @asynccontextmanager
@@ -338,7 +342,11 @@ async def test_streams_keep_their_share_beside_a_host_that_polls(work, poll, pas
             tasks.start_soon(host)
             await burst(partial(EchoStub(channel).sum, [COSTLY] * messages), streams)
     assert work.pieces == streams * messages
-    slowdown = 2.2 if anyio_backend_name == "trio" else 1.6  # on trio, a round may need two passes
+    slowdown = 1.6
+    if anyio_backend_name == "trio":
+        # A round may need two passes. Two long polls would earn more than the longest round. Depending on the order
+        # of trio's tasks, that case takes from 2.0 to 2.35 times as long.
+        slowdown = 2.5 if (poll, passes_per_poll) == (0.1, 1) else 1.8
     assert work.seconds < slowdown * work.pieces * COST
 
 
