@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from secrets import token_bytes
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
-from orbit_net._base.contracts import approves, is_pending, plain
+from orbit_net._base.contracts import approves, discard, is_pending, plain
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret, SecretMismatch
@@ -18,6 +19,7 @@ from orbit_net._rpc.client.response import outcome_of
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, ConnectError, DecodeError
+from orbit_net.model import NodeId
 from orbit_net.net import TlsConfig
 from orbit_net.proto.orbit.shared import ProofProto
 from orbit_net.status import Status
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from orbit_net.client import ChannelSettings
-    from orbit_net.model import Invocation, NodeId
+    from orbit_net.model import Invocation
     from orbit_net.net import Certificate, Connection, Peer, Stream
     from orbit_net.server import ServerStream
 
@@ -156,6 +158,28 @@ def certifies(certificate: Certificate, node_id: NodeId) -> bool:
     uris = [value for kind, value in names if kind == "URI" and value.startswith(_SCHEME)]
     # If there are node URIs, they are the complete list; the DNS names then serve only for host name checks.
     return node_uri(node_id) in uris if uris else ("DNS", node_id.key) in names
+
+
+def named_nodes(security: ClusterSecurity, peer: Peer) -> list[NodeId]:
+    """Return the nodes that ``identify`` or the URIs of a peer's certificate name. ``proves`` must confirm them.
+
+    DNS names do not count: clients' certificates have them too, and ``allow`` may reject nothing but removed nodes.
+    """
+    if security.identify is not None:
+        identity = security.identify(peer)
+        if isinstance(identity, NodeId):
+            return [identity]
+        discard(identity)
+        return []
+    if peer.certificate is None:
+        return []
+    nodes = []
+    for kind, value in peer.certificate.details.get("subjectAltName", ()):
+        if kind == "URI" and value.startswith(_SCHEME):
+            namespace, _, key = value.removeprefix(_SCHEME).partition("/")
+            with suppress(ConfigurationError):  # not a valid node ID
+                nodes.append(NodeId(unquote(key), unquote(namespace)))
+    return nodes
 
 
 def includes_loopback(networks: Iterable[Network | str]) -> bool:

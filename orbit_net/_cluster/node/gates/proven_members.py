@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from orbit_net._cluster.auth.cluster_security import named_nodes
 from orbit_net._cluster.auth.member_gate import MemberGate, is_member
 from orbit_net.model import NodeId
 
@@ -25,10 +26,15 @@ class ProvenMembers:
     def find(self, peer: Peer) -> NodeId | None:
         """Return the member that ``peer`` is authenticated as. Without ``[security]`` there is none."""
         parts = self._parts
-        if parts.config.security is None:
+        security = parts.config.security
+        if security is None:
             return None
         proved = [peer.identity] if isinstance(peer.identity, NodeId) else []
         for node in (*proved, *parts.members.addresses(), *(info.id for info in parts.directory.nodes)):
             if is_member(self.gate, peer, node):
                 return node
+        if security.allow is not None:  # it also admits nodes that nothing lists yet
+            for node in named_nodes(security, peer):
+                if is_member(self.gate, peer, node):
+                    return node
         return None
