@@ -85,8 +85,7 @@ class HomeDirectory:
         transport: TransportConfig | None = None,
     ) -> None:
         self.node_id = node
-        self._peers = peers
-        self.core = HomesCore(node, {node, *self._peers}, MEMORY, Record(), joins=joins)
+        self.core = HomesCore(node, {node, *peers}, MEMORY, Record(), joins=joins)
         self.failure: StorageError | None = None
         """The error that has ended the record's log."""
         self.verified = False
@@ -303,7 +302,7 @@ class HomeDirectory:
         return self._addresses()
 
     def _address_of(self, node: NodeId) -> str:
-        address = self._peers.get(node) or self.addresses.get(node)
+        address = self.addresses.get(node)
         if not address:
             homeless = self._view.shards_on(node)
             raise NodeNotFound(self._absent(node) if homeless else f"the node {node} is missing from [peers]")

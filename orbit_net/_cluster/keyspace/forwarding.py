@@ -13,6 +13,7 @@ from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.keyspace.commit_notice import COMMIT
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
+from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._cluster.raft.consensus import announce_commit, wait_until
 from orbit_net.client import CallOptions
 from orbit_net.errors import (
@@ -21,12 +22,14 @@ from orbit_net.errors import (
     DeadlineExceeded,
     LocalProtocolError,
     NotLeader,
+    OrbitError,
     OutcomeUnknown,
     ProposalDropped,
     RaftError,
     RpcError,
 )
-from orbit_net.proto.etcdserverpb import CompactionRequest
+from orbit_net.proto.etcdserverpb import CompactionRequest, StatusRequest
+from orbit_net.proto.etcdserverpb.services import MaintenanceStub
 from orbit_net.server import current_call
 from orbit_net.status import Status
 
@@ -54,6 +57,8 @@ _QUOTES: Final = 2
 """Bytes of the JSON quotes around a command."""
 _PAUSE: Final = 0.05
 """Seconds between retries of a request that certainly was not executed."""
+_CONFIRM_TIMEOUT: Final = 0.5
+"""Seconds for a member to respond at its configured address. Short, because usually that machine is gone."""
 
 
 class LeaderRoute(Openable):
@@ -82,6 +87,8 @@ class LeaderRoute(Openable):
         self._notices = notices
         self._metadata = {SENT_ON: str(consensus.node_id), COMMIT: "1"}
         self._is_open = False
+        self._unusable: dict[NodeId, str] = {}
+        """The current address of each member that has moved, but serves this node only at its configured one."""
 
     async def open(self) -> Self:
         """Open the route. Connections are made on demand."""
@@ -97,6 +104,20 @@ class LeaderRoute(Openable):
     def channel(self, address: str) -> Channel:
         """Return a channel to another node; raises :class:`ConfigurationError` for a malformed address."""
         return self._channels.get(address)
+
+    def reconnect(self, address: str) -> Channel:
+        """Like :meth:`channel`, but without the backoff or the dead connection of an earlier node at the address."""
+        self._channels.drop(address)
+        return self._channels.get(address)
+
+    async def is_at_configured_address(self, node: NodeId) -> bool:
+        """Return whether a member that has moved still responds at its configured client address."""
+        try:
+            stub = MaintenanceStub(self.channel(self._members.addresses[node]))
+            header = (await stub.status(StatusRequest(), timeout=_CONFIRM_TIMEOUT, retry=False)).header
+        except OrbitError:
+            return False
+        return header is not None and header.member_id == number_of(node) and self._members.is_same_cluster(header)
 
     async def propose(
         self, request: KeyspaceRequest, there: Callable[[Channel, CallOptions], Awaitable[Answer]]
@@ -201,13 +222,18 @@ class LeaderRoute(Openable):
         address = self._members.address(leader)
         if address is None:
             raise GRPCError(Status.UNAVAILABLE, f"etcdserver: this member has no address for the leader {leader}")
+        if self._unusable and self._unusable.get(leader) == address:
+            address = self._members.addresses[leader]
         options = CallOptions(timeout=timeout, metadata=self._metadata, retry=False)
         try:
             return await there(self.channel(address), options)
         except ConfigurationError as error:
             raise GRPCError(Status.UNAVAILABLE, f"etcdserver: cannot reach the leader {leader}: {error}") from error
         except RpcError as error:
-            if isinstance(error.__cause__, ConnectError) or (error.status, error.message) == LEADER_CHANGED:
+            is_unreachable = isinstance(error.__cause__, ConnectError)
+            if (is_unreachable or error.status is Status.UNIMPLEMENTED) and await self._fall_back(leader, address):
+                raise NotLeader(str(leader)) from error
+            if is_unreachable or (error.status, error.message) == LEADER_CHANGED:
                 raise NotLeader(str(leader)) from error
             # UNKNOWN is what a leader of 3c412de reports when its storage fails.
             if isinstance(error, DeadlineExceeded) or error.status is Status.UNKNOWN:
@@ -216,6 +242,16 @@ class LeaderRoute(Openable):
             if error.status is Status.UNAVAILABLE and not text.startswith("etcdserver: "):
                 text = TIMED_OUT[1]  # the connection to the leader failed, not the client's own
             raise GRPCError(error.status, text, error.details) from error
+
+    async def _fall_back(self, leader: NodeId, failed: str) -> bool:
+        """Choose the leader's address after one has failed. Return whether that changes it to the configured one."""
+        if self._members.addresses.get(leader, failed) == failed:
+            self._unusable.pop(leader, None)
+            return False
+        if not await self.is_at_configured_address(leader):
+            return False
+        self._unusable[leader] = failed
+        return True
 
     # --- OwnMember -------------------------------------------------------------------------------
 

@@ -1,4 +1,12 @@
-"""The Raft membership in etcd's terms: numeric member IDs and URLs."""
+"""The Raft membership in etcd's terms: numeric member IDs and URLs.
+
+Most members serve Raft and the etcd API at one address, so their client address must follow Raft's. A member has
+*moved* if Raft started with its configured client address, and now uses another. A client address that differed from
+Raft's from the start is deliberately separate, and stays.
+
+The two can also be separated later, by moving only Raft to another port or network. So the configured address of a
+member that has moved is still used, but only after the member has responded there: another cluster may have it by now.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +16,14 @@ from typing import TYPE_CHECKING, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED
+from orbit_net._cluster.raft.consensus import transport_of
+from orbit_net._cluster.raft.grpc_transport import address_tables
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import Member, ResponseHeader
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
     from typing import Any
 
     from orbit_net.raft import RaftConsensus
@@ -34,8 +44,8 @@ def _hash(text: str) -> int:
 class MemberList:
     """The members of the cluster of ``consensus`` and their client addresses.
 
-    An address comes from ``addresses``, or else from Raft. A node that has not joined yet lists only itself. ``scheme``
-    is the URL scheme, "http" or "https".
+    ``addresses`` are the configured client addresses. A node that has not joined yet lists only itself. ``scheme`` is
+    the URL scheme, "http" or "https".
     """
 
     def __init__(self, consensus: RaftConsensus, addresses: Mapping[NodeId, str], scheme: str) -> None:
@@ -63,9 +73,32 @@ class MemberList:
         answer.header = self.header(answer.header.revision)
         return answer
 
+    def is_same_cluster(self, header: ResponseHeader) -> bool:
+        """Return whether a response comes from a node with this cluster's log."""
+        number = self._consensus.status().membership.cluster
+        return header.cluster_id in (number, _hash(str(number)))
+
     def address(self, node: NodeId) -> str | None:
-        """Return a node's client address, or None if it is unknown."""
-        return self.addresses.get(node) or dict(self._consensus.status().membership.addresses).get(str(node))
+        """Return a node's current client address, or None if it is unknown."""
+        name = str(node)
+        configured = self.addresses.get(node)
+        if not configured:
+            return dict(self._consensus.status().membership.addresses).get(name)
+        first, current = address_tables(transport_of(self._consensus))
+        if name in first and first[name] != current[name] and self._url(first[name]) == self._url(configured):
+            return current[name]
+        return configured
+
+    def moved(self) -> list[NodeId]:
+        """Return the members whose current client address is not the configured one."""
+        configured = [node for node in self._nodes() if self.addresses.get(node)]
+        return [node for node in configured if self.address(node) != self.addresses[node]]
+
+    def find_former(self, number: int) -> NodeId | None:
+        """Return the node with a member ID among all for which this node has had an address, or None."""
+        names, _ = address_tables(transport_of(self._consensus))
+        nodes = [*self.addresses, *map(NodeId.parse, names)]
+        return next((node for node in nodes if number_of(node) == number), None)
 
     def find(self, number: int) -> NodeId | None:
         """Return the node with a member ID, or None."""
@@ -75,13 +108,13 @@ class MemberList:
         names = self._consensus.status().membership.members or {str(self._consensus.node_id)}
         return [NodeId.parse(name) for name in sorted(names)]
 
-    def describe(self) -> list[Member]:
-        """Return all members, sorted by their names."""
+    def describe(self, confirmed: Collection[NodeId] = ()) -> list[Member]:
+        """Return all members, sorted by their names. Those in ``confirmed`` keep their configured client address."""
         membership = self._consensus.status().membership
         addresses = dict(membership.addresses)
         members = []
         for node in self._nodes():
-            client = self.address(node)
+            client = self.addresses[node] if node in confirmed else self.address(node)
             peer = addresses.get(str(node), client)
             member = Member(id=number_of(node), name=node.key if node.namespace == "default" else str(node))
             member.peer_ur_ls = [] if peer is None else [self._url(peer)]

@@ -21,6 +21,8 @@ class Members:
         self.address = ""
         """Where others reach this node; empty before it listens."""
         self.peers = {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
+        self._moved: dict[NodeId, str] = {}
+        """The last agreed addresses of ``peers``. They outlast a removal, after which a node finishes its work."""
         self.agreed: Callable[[], Collection[str]] = tuple
         """Returns the members that the cluster has agreed on. They replace ``[peers]``, unless there are none."""
         self.added: Callable[[], Mapping[NodeId, str]] = dict
@@ -31,8 +33,16 @@ class Members:
         """This node's member of the key space, if it has one."""
 
     def addresses(self) -> dict[NodeId, str]:
-        """Return the nodes of the cluster, this one included, and their addresses."""
-        return {self._node_id: self.address, **self.added(), **self.peers}
+        """Return the nodes of the cluster, this one included, and their current addresses.
+
+        As in Raft's transport, the address with which another node was added or updated replaces that in ``[peers]``.
+        Founding members have no such address, so each node may reach them at a different one.
+        """
+        added = self.added()
+        for node, address in added.items():
+            if node in self.peers and node != self._node_id:
+                self._moved[node] = address
+        return {self._node_id: self.address, **added, **self.peers, **self._moved}
 
     def is_member(self, node: NodeId) -> bool:
         """Return whether a node belongs to the cluster.

@@ -567,6 +567,12 @@ def position(consensus: RaftConsensus) -> Position:
     )
 
 
+def transport_of(consensus: RaftConsensus) -> RaftTransport | None:
+    """Return a node's transport, or None before it has started."""
+    router = consensus._router  # noqa: SLF001
+    return None if router is None else router._transport  # noqa: SLF001
+
+
 def check_running(consensus: RaftConsensus) -> None:
     """Raise :class:`ConfigurationError` before the node has started, and :class:`RaftError` after it has stopped."""
     consensus._started().check_running()  # noqa: SLF001

@@ -118,6 +118,7 @@ class GrpcRaftTransport(Openable):
         self._calls: CallChannels | None = None
         self._closed: CallChannels | None = None
         self._addresses: dict[str, str] = {}
+        self._first_addresses: dict[str, str] = {}
         self._peers: dict[str, RaftPeer] = {}
         self._heartbeat_log = LogRateLimiter(OUTAGE)
         self._no_address_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_WITHOUT_ADDRESS)
@@ -264,6 +265,7 @@ class GrpcRaftTransport(Openable):
         peer = str(node_id)
         before = self._addresses.get(peer)
         self._addresses[peer] = address
+        self._first_addresses.setdefault(peer, address)
         # Another node may have taken over the address: then its channel stays.
         if self._calls is not None and before is not None and before not in self._addresses.values():
             self._calls.drop(before)
@@ -318,3 +320,10 @@ class GrpcRaftTransport(Openable):
 
     def __repr__(self) -> str:
         return f"<GrpcRaftTransport of {self.node_id} to {', '.join(sorted(self._addresses))}>"
+
+
+def address_tables(transport: object) -> tuple[Mapping[str, str], Mapping[str, str]]:
+    """Return the first and the current address of each node, by name. Both are empty for a user's own transport."""
+    if not isinstance(transport, GrpcRaftTransport):
+        return {}, {}
+    return transport._first_addresses, transport._addresses  # noqa: SLF001 - not public

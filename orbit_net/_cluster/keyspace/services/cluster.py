@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.keyspace.core.errors import BAD_URLS, MEMBER_NOT_FOUND, NOT_LEARNER
 from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._cluster.keyspace.services.guard import Guarded
@@ -21,6 +22,8 @@ from orbit_net.proto.etcdserverpb import (
     MemberUpdateResponse,
 )
 from orbit_net.proto.etcdserverpb.services import ClusterBase, ClusterStub
+from orbit_net.proto.orbit.node import GetReportRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -30,6 +33,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net.client import Channel
     from orbit_net.proto.etcdserverpb import (
         Member,
         MemberAddRequest,
@@ -45,13 +49,14 @@ _CATCH_UP_TIMEOUT: Final = 60.0
 """Seconds that a new member may take to catch up before its promotion."""
 _QUERY_TIMEOUT: Final = 5.0
 """Timeout in seconds for querying a new member's name."""
+_START_EMPTY: Final = "if it is the right node, start it with an empty data folder and node.joins = true"
 
 
 class ClusterService(Guarded, ClusterBase):
     """Lists, adds, removes, updates and promotes members.
 
-    etcd identifies a new member by its URL, but Raft needs its name. So the node must already be running, without
-    members, and is queried for it.
+    etcd identifies a new member by its URL, but Raft needs its name. So the node must already be running, and is
+    queried for it. It has either no members, or the log with which it was removed from this cluster.
     """
 
     def __init__(
@@ -69,14 +74,31 @@ class ClusterService(Guarded, ClusterBase):
 
     async def member_list(self, request: MemberListRequest) -> MemberListResponse:
         """List the members."""
+        confirmed = await self._confirm_addresses()
+
+        def read() -> MemberListResponse:
+            return MemberListResponse(header=self._header(), members=self._members.describe(confirmed))
+
         if not request.linearizable:
-            return self._list()
+            return read()
         return await self._route.read(
-            self._list, lambda channel, options: ClusterStub(channel).member_list(request, **options)
+            read, lambda channel, options: ClusterStub(channel).member_list(request, **options)
         )
 
-    def _list(self) -> MemberListResponse:
-        return MemberListResponse(header=self._header(), members=self._members.describe())
+    async def _describe(self) -> list[Member]:
+        return self._members.describe(await self._confirm_addresses())
+
+    async def _confirm_addresses(self) -> set[NodeId]:
+        """Return the members that have moved, but still serve clients at their configured addresses."""
+        confirmed = set()
+
+        async def confirm(node: NodeId) -> None:
+            if await self._route.is_at_configured_address(node):
+                confirmed.add(node)
+
+        if moved := self._members.moved():
+            await gather(confirm, [(node,) for node in moved])
+        return confirmed
 
     def _header(self) -> ResponseHeader:
         return self._members.header(self._keyspace.revision)
@@ -87,13 +109,12 @@ class ClusterService(Guarded, ClusterBase):
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberAddResponse:
-            newcomer = await self._identify(address)
-            node = NodeId.parse(newcomer.name)
+            node = await self._identify(address)
             await _changed(
                 self._consensus.add_node(node, address, learner=request.is_learner, timeout=_CATCH_UP_TIMEOUT)
             )
-            members = self._members.describe()
-            [member] = [member for member in members if member.id == number_of(node)]
+            members = await self._describe()
+            member = next((member for member in members if member.id == number_of(node)), None)
             return MemberAddResponse(header=self._header(), member=member, members=members)
 
         return await self._route.lead(
@@ -102,19 +123,28 @@ class ClusterService(Guarded, ClusterBase):
             timeout=_CATCH_UP_TIMEOUT,
         )
 
-    async def _identify(self, address: str) -> Member:
+    async def _identify(self, address: str) -> NodeId:
+        """Return the node at an address. Raises :class:`GRPCError` if it cannot be added."""
         try:
-            answer = await ClusterStub(self._route.channel(address)).member_list(
-                MemberListRequest(), timeout=_QUERY_TIMEOUT
-            )
+            channel = self._route.reconnect(address)
+            answer = await ClusterStub(channel).member_list(MemberListRequest(), timeout=_QUERY_TIMEOUT)
         except OrbitError as error:
             text = f"etcdserver: the new member must be running, but {address} does not respond: {error}"
             raise GRPCError(Status.FAILED_PRECONDITION, text) from error
-        assert answer.header is not None
+        header = answer.header
+        assert header is not None
+        if header.cluster_id and not self._members.is_same_cluster(header):
+            text = f"etcdserver: {address} has the Raft log of another cluster: {_START_EMPTY}"
+            raise GRPCError(Status.FAILED_PRECONDITION, text)
         for member in answer.members:
-            if member.id == answer.header.member_id:
-                return member
-        raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {address} did not report its own member name")
+            if member.id == header.member_id:
+                return NodeId.parse(member.name)
+        # A node that was removed does not list itself.
+        node = self._members.find_former(header.member_id) or await _reported_name(channel)
+        if node is None:
+            text = f"etcdserver: {address} did not report its own member name: {_START_EMPTY}"
+            raise GRPCError(Status.FAILED_PRECONDITION, text)
+        return node
 
     async def member_remove(self, request: MemberRemoveRequest) -> MemberRemoveResponse:
         """Remove a member."""
@@ -125,7 +155,7 @@ class ClusterService(Guarded, ClusterBase):
             if (objection := self.removal_objection(node)) is not None:
                 raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {objection}")
             await _changed(self._consensus.remove_node(node))
-            return MemberRemoveResponse(header=self._header(), members=self._members.describe())
+            return MemberRemoveResponse(header=self._header(), members=await self._describe())
 
         return await self._route.lead(
             here, lambda channel, options: ClusterStub(channel).member_remove(request, **options)
@@ -138,7 +168,7 @@ class ClusterService(Guarded, ClusterBase):
 
         async def here() -> MemberUpdateResponse:
             await _changed(self._consensus.move_node(self._find(request.id), address))
-            return MemberUpdateResponse(header=self._header(), members=self._members.describe())
+            return MemberUpdateResponse(header=self._header(), members=await self._describe())
 
         return await self._route.lead(
             here, lambda channel, options: ClusterStub(channel).member_update(request, **options)
@@ -155,7 +185,7 @@ class ClusterService(Guarded, ClusterBase):
                 raise GRPCError(*NOT_LEARNER)
             address = dict(membership.addresses).get(str(node), "")
             await _changed(self._consensus.add_node(node, address, timeout=_CATCH_UP_TIMEOUT))
-            return MemberPromoteResponse(header=self._header(), members=self._members.describe())
+            return MemberPromoteResponse(header=self._header(), members=await self._describe())
 
         return await self._route.lead(
             here,
@@ -168,6 +198,15 @@ class ClusterService(Guarded, ClusterBase):
         if node is None:
             raise GRPCError(*MEMBER_NOT_FOUND)
         return node
+
+
+async def _reported_name(channel: Channel) -> NodeId | None:
+    """Return the name in an ``OrbitNode``'s report, or None. An embedded key space has no report."""
+    try:
+        report = await OperatorServiceStub(channel).get_report(GetReportRequest(), timeout=_QUERY_TIMEOUT)
+    except OrbitError:
+        return None
+    return NodeId(report.node_id, report.namespace)
 
 
 async def _changed(change: Awaitable[int]) -> None:
