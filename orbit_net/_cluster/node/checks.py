@@ -37,7 +37,7 @@ async def publish_checks(parts: NodeParts, readiness: Readiness) -> None:
 def _failing_peers(parts: NodeParts) -> int:
     """Return the number of peers to which connections fail, except those that the directory knows to be stopped."""
     directory = parts.directory
-    return sum(directory.trouble is not None or directory.knows(peer) for peer in parts.reach.failing)
+    return sum(directory.trouble is not None or directory.knows(peer) for peer in parts.reach.faults)
 
 
 def _missing_voters(parts: NodeParts) -> int:

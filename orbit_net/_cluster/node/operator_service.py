@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.auth.member_gate import check_authorized, is_member, operator_requirement
 from orbit_net._cluster.auth.member_gate import is_local as _is_local
-from orbit_net._cluster.node.report import report_of
+from orbit_net._cluster.node.gates.proven_members import ProvenMembers
+from orbit_net._cluster.node.peer_probe import PROGRESS_ONLY
+from orbit_net._cluster.node.report import progress_of, report_of
 from orbit_net._cluster.node.schemas import refresh_schemas
 from orbit_net._cluster.node.shutdown import drain_warnings
 from orbit_net.proto.orbit.node import (
@@ -64,6 +66,7 @@ class OperatorService(OperatorServiceBase):
         self._leave = leave
         self._transactions = transactions
         self._gate = MemberGate(parts.node_id, parts.members.is_member, security)
+        self._members = ProvenMembers(parts)
         self._began = time.monotonic()
 
     def check(self, *, changes: bool) -> None:
@@ -86,7 +89,10 @@ class OperatorService(OperatorServiceBase):
         return any(is_member(self._gate, peer, node) for node in self._parts.members.addresses())
 
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
-        """Return the node's current status."""
+        """Return the node's current status, or to a member that requests only that, its progress."""
+        call = current_call()
+        if PROGRESS_ONLY in call.metadata and self._members.find(call.peer) is not None:
+            return progress_of(self._parts, self._readiness)
         self.check(changes=False)
         if request.refresh:
             await refresh_schemas(self._parts)

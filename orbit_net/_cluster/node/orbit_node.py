@@ -15,9 +15,10 @@ from anyio import to_thread
 from orbit_net._base.aio.closing import run_close, wait_for_close
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.contracts import plain
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance
+from orbit_net._base.validation import capable, instance
 from orbit_net._cluster.actors.actor_type import is_typed
 from orbit_net._cluster.actors.hosting.actor_server import serving_node
 from orbit_net._cluster.node.checks import publish_checks
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from orbit_net._base.aio.closing import Caller
+    from orbit_net._cluster.directory.placement import Placement
     from orbit_net._cluster.node.features.transactions import TransactionFeature
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
@@ -98,6 +100,8 @@ class OrbitNode(Openable):
         interceptors: Server interceptors for all services, including the built-in ones.
         authenticate: An interceptor such as ``BearerAuthentication``, which runs before those. It is skipped for health
             checks, and for calls of built-in services by the members that ``[security]`` authenticates.
+        placement: Restricts which nodes may host an actor, such as :func:`~orbit_net.directory.by_tags`. It must be the
+            same on all nodes, including those that only call actors.
 
     Example::
 
@@ -114,11 +118,14 @@ class OrbitNode(Openable):
         state_machine: StateMachine | IncrementalStateMachine | None = None,
         interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),
         authenticate: Interceptor[ServerStream[Any, Any]] | None = None,
+        placement: Placement | None = None,
     ) -> None:
         instance("config", config, NodeConfig, optional=False)
+        capable("placement", placement, ("__call__",))
+        plain("placement", placement)
         self.config = config
         self.metrics = Metrics()
-        parts = new_parts(config, self.metrics, state_machine)
+        parts = new_parts(config, self.metrics, state_machine, placement)
         self._parts = parts
         self.actors: ActorNode = parts.actors
         self.directory = parts.directory

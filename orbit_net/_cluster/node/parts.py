@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from orbit_net._cluster.actors.node import ActorParts
+    from orbit_net._cluster.directory.placement import Placement
     from orbit_net._cluster.node.configuration.config import NodeConfig
     from orbit_net._cluster.node.features import Feature
     from orbit_net.telemetry import Metrics
@@ -48,6 +49,7 @@ class NodeParts:
     metrics: Metrics
     state_machine: Any
     reach: ReachState
+    placement: Placement | None
     features: list[Feature] = field(default_factory=list)
 
     @property
@@ -61,12 +63,14 @@ class NodeParts:
         return self.members.addresses()[self.node_id]
 
 
-def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeParts:
+def new_parts(
+    config: NodeConfig, metrics: Metrics, state_machine: Any, placement: Placement | None = None
+) -> NodeParts:
     """Create the components without opening them. Raises :class:`ConfigurationError`."""
     reach = ReachState()
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
     members = Members(config)
-    directory = _new_directory(config, peers, reach, members)
+    directory = _new_directory(config, peers, reach, members, placement)
     if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
         reason = (
             "directory.kind = 'raft' already uses it for the key space"
@@ -86,7 +90,9 @@ def new_parts(config: NodeConfig, metrics: Metrics, state_machine: Any) -> NodeP
     unhosted = UnhostedTypes(config, directory, members, store)
     actor_parts = actors._parts  # noqa: SLF001 - not public
     actor_parts.checks_schemas = False
-    return NodeParts(config, directory, members, actors, actor_parts, store, unhosted, metrics, state_machine, reach)
+    return NodeParts(
+        config, directory, members, actors, actor_parts, store, unhosted, metrics, state_machine, reach, placement
+    )
 
 
 def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInfo:
@@ -98,15 +104,25 @@ def info_of(config: NodeConfig, name: str, address: str | TcpAddress) -> NodeInf
 
 
 def _new_directory(
-    config: NodeConfig, peers: Iterable[NodeInfo], reach: ReachState, members: Members
+    config: NodeConfig, peers: Iterable[NodeInfo], reach: ReachState, members: Members, placement: Placement | None
 ) -> PeerDirectory | JoinedDirectory:
     if config.directory.kind == "static":
-        return PeerDirectory(peers, config.node_id)
-    return JoinedDirectory(partial(_new_resolver, config, reach, members), config.listen)
+        if placement is not None and config.node.tags and config.peers.keys() - {config.node.name}:
+            raise ConfigurationError(
+                "placement= cannot use node.tags with the static directory, in which a node does not know the tags of "
+                "its peers: set directory.kind to 'raft' or 'etcd'"
+            )
+        directory = PeerDirectory(peers, config.node_id)
+        directory._placement = placement  # noqa: SLF001 - not public
+        return directory
+    return JoinedDirectory(partial(_new_resolver, config, reach, members, placement), config.listen)
 
 
-def _new_resolver(config: NodeConfig, reach: ReachState, members: Members, address: str) -> EtcdNodeResolver:
-    resolver = EtcdNodeResolver(namespace=config.node.namespace, **etcd_arguments(config, address, members))
+def _new_resolver(
+    config: NodeConfig, reach: ReachState, members: Members, placement: Placement | None, address: str
+) -> EtcdNodeResolver:
+    arguments = etcd_arguments(config, address, members)
+    resolver = EtcdNodeResolver(namespace=config.node.namespace, placement=placement, **arguments)
     prefer_hosts(resolver, reach.preferred)
     return resolver
 

@@ -29,6 +29,18 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 _TIMEOUT: Final = 2.0
+PROGRESS_ONLY: Final = "orbit-progress-only"
+"""The metadata key by which a member limits ``GetReport`` to what ``authorize`` may not deny. Older nodes ignore it."""
+
+
+async def get_progress(channel: Channel) -> GetReportResponse:
+    """Return a report that has at least a peer's name, phase and position in Raft."""
+    return await OperatorServiceStub(channel).get_report(GetReportRequest(), metadata={PROGRESS_ONLY: "true"})
+
+
+async def peer_progress(parts: NodeParts) -> dict[NodeId, GetReportResponse]:
+    """Return the result of :func:`get_progress` for each peer that responds."""
+    return await _from_peers(parts, get_progress)
 
 
 async def peer_statuses(parts: NodeParts) -> dict[NodeId, NodeStatus]:
@@ -83,9 +95,9 @@ def _factory(parts: NodeParts) -> ChannelFactory:
 async def _from_peers(
     parts: NodeParts, call: Callable[[Channel], Awaitable[Result]], kept: CallChannels | None = None
 ) -> dict[NodeId, Result]:
-    config, factory = parts.config, _factory(parts)
+    factory = _factory(parts)
     targets = {info.id: info.target for info in parts.directory.nodes}
-    targets |= {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
+    targets |= parts.members.addresses()
     targets.pop(parts.node_id, None)
     results: dict[NodeId, Result] = {}
 

@@ -93,5 +93,5 @@ async def _hand_over(parts: NodeParts, peers: set[NodeId]) -> set[NodeId]:
 
 
 def _host(parts: NodeParts, reference: AddressableReference) -> NodeId | None:
-    hosts = [info.id for info in parts.directory.nodes if can_host(info, reference)]
+    hosts = [info.id for info in parts.directory.nodes if can_host(info, reference, parts.placement)]
     return choose(reference, parts.reach.preferred(hosts))

@@ -122,6 +122,16 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
     return report
 
 
+def progress_of(parts: NodeParts, readiness: Readiness) -> GetReportResponse:
+    """Return the part of the report that the other members depend on: the phase, and the position in Raft."""
+    of_features = GetReportResponse()
+    for feature in parts.features:
+        feature.report(of_features)
+    own = parts.node_id
+    phase = _PHASES[readiness.stage]
+    return GetReportResponse(node_id=own.key, namespace=own.namespace, phase=phase, raft=of_features.raft)
+
+
 def _reach(parts: NodeParts) -> ReachReport | None:
     if isinstance(parts.directory, PeerDirectory):  # nothing checks its peers
         return None
@@ -129,7 +139,7 @@ def _reach(parts: NodeParts) -> ReachReport | None:
     addresses = parts.members.addresses() | {info.id: info.target for info in parts.directory.nodes}
     failing = [
         FailingPeerReport(node_id=peer.key, address=addresses.get(peer, ""), seconds=now - since)
-        for peer, since in sorted(parts.reach.failing.items())
+        for peer, since in sorted(parts.reach.faults.items())
     ]
     return ReachReport(failing=failing, withdrawn=parts.reach.withdrawn)
 

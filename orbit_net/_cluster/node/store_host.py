@@ -15,13 +15,12 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._cluster.directory.placement import can_host
 from orbit_net._cluster.node.directories import JoinedDirectory
+from orbit_net._cluster.node.hosted_types import hosted_types
 from orbit_net._cluster.node.peer_probe import peer_channels, peer_stores, store_reports
 from orbit_net._cluster.node.schemas import schemas_of
 from orbit_net._cluster.node.store.guard import HostActions
 from orbit_net._cluster.node.store.rules import Outage, next_outage, outage_grace
-from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net._cluster.node.store.guard import StoreGuard
     from orbit_net._cluster.node.store.rules import StoreClaim
+    from orbit_net.model import AddressableReference
 
 _log: Final = logging.getLogger("orbit_net.node")
 
@@ -123,11 +123,11 @@ class StoreHost:
     async def _peer_types(self, identity: str, channels: CallChannels) -> tuple[frozenset[str], frozenset[str]]:
         """Return the durable types that are hosted by a peer on which the store works, and those hosted by any peer."""
         stores, served, hosted = await store_reports(self._parts, channels), set[str](), set[str]()
-        for info in self._parts.directory.nodes:
-            if info.id == self._parts.node_id:
+        for peer, offered in hosted_types(self._parts.directory.nodes, self._parts.placement).items():
+            if peer == self._parts.node_id:
                 continue
-            types = {name for name in self._durable_types() if can_host(info, AddressableReference(name, NoKey()))}
-            if (store := stores.get(info.id)) is not None:
+            types = offered.intersection(self._durable_types())
+            if (store := stores.get(peer)) is not None:
                 types.difference_update(store.withdrawn_types)
                 if store.health == "ok" and identity in ("", store.identity):
                     served |= types

@@ -76,7 +76,7 @@ ALONE = {
 """The value of each security key, and what a node does that has no other."""
 OTHER_KEYS = {
     "node": "name namespace listen advertise data joins replace_damaged raft tags",
-    "directory": "kind endpoints prefix lease rebalance",
+    "directory": "kind endpoints prefix lease rebalance withdraw",
     "state": "postgres connections timeout",
     "server": "max_concurrent_streams max_receive_message max_request_memory max_header_list compression backlog "
     "hide_methods cancellation cleanup_timeout overload_status",
@@ -93,7 +93,7 @@ ARGUMENTS = {
     sync.Server: ("tls web", "services codec settings interceptors executor router"),
     serve_workers: ("address", "factory workers threads grace backlog backend_options task_status"),
     AsgiApplication: ("web settings", "services codec status_details_codec interceptors executor router"),
-    OrbitNode: ("config authenticate", "services state_machine interceptors"),
+    OrbitNode: ("config authenticate", "services state_machine interceptors placement"),
     GrpclibServer.start: ("ssl", "host port path family flags sock backlog reuse_address reuse_port"),
     grpcio.server: ("options xds", "thread_pool handlers interceptors maximum_concurrent_rpcs compression"),
     grpcio.ssl_server_credentials: ("root_certificates require_client_auth", "private_key_certificate_chain_pairs"),

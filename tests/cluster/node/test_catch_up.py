@@ -7,8 +7,10 @@ import anyio
 import pytest
 
 from orbit_net._cluster.node.features.raft_probe import CatchUp, LeaderLog
+from orbit_net._cluster.node.peer_probe import get_progress
 from orbit_net._cluster.raft.consensus import Position
 from orbit_net.client import Channel
+from orbit_net.errors import RpcError
 from orbit_net.health import ServingStatus
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.etcdserverpb import PutRequest
@@ -235,12 +237,19 @@ async def test_new_member_is_not_reported_as_removed_before_it_is_added_or_while
 
 @pytest.mark.slow
 @pytest.mark.once
-async def test_followers_become_ready_and_warn_if_the_leader_rejects_their_request(tmp_path, caplog):
+@pytest.mark.parametrize("is_leader_old", [False, True])
+async def test_followers_become_ready_if_authorize_denies_reports(tmp_path, caplog, monkeypatch, is_leader_old):
+    if is_leader_old:
+        monkeypatch.setattr("orbit_net._cluster.node.operator_service.PROGRESS_ONLY", "never-sent")
+
     def authorize(call):
         return "operators only" if call.method.endswith("GetReport") else None
 
     security = ClusterSecurity(secret=ClusterSecret("a secret of a cluster"), authorize=authorize)
     async with running(tmp_path, security=security) as nodes:
-        assert "may be ready before it has caught up" in caplog.text
+        assert ("may be ready before it has caught up" in caplog.text) is is_leader_old
+        async with Channel(nodes["a"].address) as client:
+            with pytest.raises(RpcError, match="operators only"):
+                await get_progress(client)
         await nodes["a"].drain()
         assert "no quorum" not in caplog.text

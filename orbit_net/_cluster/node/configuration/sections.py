@@ -145,6 +145,11 @@ class DirectorySettings(_Section):
         "keep clients from writing the cluster's own keys and leases in the built-in key space; needs `[security]`",
         default=False,
     )
+    withdraw: bool = key(
+        Flag(),
+        "with `raft` or `etcd`, hand over actors and leadership while the peers cannot connect to this node",
+        default=True,
+    )
 
     @property
     def tls(self) -> TlsConfig | None:

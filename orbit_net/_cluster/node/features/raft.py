@@ -18,7 +18,7 @@ from orbit_net._cluster.keyspace.services.protection import Protection
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.node.features.raft_probe import CatchUp, RaftProbe
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
-from orbit_net._cluster.node.peer_probe import peer_reports, peer_statuses
+from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
 from orbit_net._cluster.raft.consensus import position
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import Signal, TaskOwner
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.node.reach.state import ReachState
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import GetReportResponse
@@ -209,7 +210,7 @@ class RaftFeature(Feature):
                 return True if members else None
         # The node's own log may be outdated. A new member replays the memberships from before it was added, and a node
         # that was removed while it was down never receives the entry that removes it.
-        reports = [report.raft for report in (await peer_reports(self._parts)).values()]
+        reports = [report.raft for report in (await peer_progress(self._parts)).values()]
         leaders = [report for report in reports if report is not None and report.role == "leader"]
         if not leaders:
             return False if is_unlisted and not self._is_listed_by_leader else None
@@ -310,9 +311,10 @@ class RaftFeature(Feature):
     async def step_aside(self) -> None:
         """Transfer leadership to a reachable voter. The others cannot forward their requests to this node."""
         raft, own = self.raft, self._parts.node_id
+        reach = self._parts.reach
         if not raft.is_leader():
             return
-        for successor in [node for node in _successors(raft) if node not in self._parts.reach.failing]:
+        for successor in [node for node in _successors(raft, reach) if node not in reach.failing]:
             try:
                 await raft.transfer_leadership(successor)
             except RaftError as error:
@@ -325,9 +327,8 @@ class RaftFeature(Feature):
         raft = self.raft
         while raft.is_leader():
             statuses = await peer_statuses(self._parts)
-            successors = [
-                node for node in _successors(raft) if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE
-            ]
+            voters = _successors(raft, self._parts.reach)
+            successors = [node for node in voters if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE]
             if not successors:
                 return
             for successor in successors:
@@ -359,8 +360,12 @@ def _new_protection(parts: NodeParts, keys: Keyspace, operators: OperatorService
     )
 
 
-def _successors(raft: RaftConsensus) -> list[NodeId]:
-    """Return the other voters, the most up-to-date first."""
+def _successors(raft: RaftConsensus, reach: ReachState) -> list[NodeId]:
+    """Return the other voters that have not withdrawn, the most up-to-date first.
+
+    A withdrawn node prefers those that cannot connect to it. The rest may be behind its firewall, and withdraw next.
+    """
+    outside = reach.reporters if reach.withdrawn else ()
     matches = raft.status().matches
-    others = [node for node in raft.get_cluster_nodes() if node != raft.node_id]
-    return sorted(others, key=lambda node: matches.get(str(node), 0), reverse=True)
+    others = [node for node in raft.get_cluster_nodes() if node != raft.node_id and node not in reach.withdrawn_peers]
+    return sorted(others, key=lambda node: (node in outside, matches.get(str(node), 0)), reverse=True)

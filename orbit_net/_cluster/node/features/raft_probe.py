@@ -9,12 +9,11 @@ import anyio
 from grpclib.const import Status
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._cluster.node.peer_probe import peer_channels
+from orbit_net._cluster.node.peer_probe import get_progress, peer_channels
 from orbit_net._cluster.raft.core.quorum import majority_active
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.node import GetReportRequest, GetReportResponse, NodePhase
-from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.proto.orbit.node import GetReportResponse, NodePhase
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -216,7 +215,7 @@ class RaftProbe:
         for target in dict.fromkeys(targets):
             try:
                 with anyio.move_on_after(_TIMEOUT):
-                    report = await OperatorServiceStub(self.channels.get(target)).get_report(GetReportRequest())
+                    report = await get_progress(self.channels.get(target))
                     if (report.node_id, report.namespace) == (node.key, node.namespace):
                         return report
             except OrbitError as error:

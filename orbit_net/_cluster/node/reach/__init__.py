@@ -12,7 +12,7 @@ The idea
 Each node regularly queries each peer (:mod:`.probe`), and records which of its connections fail (:mod:`.evidence`).
 Suppose that node C's port is blocked. C can still connect to node A and query it, and A's response reports that A
 cannot connect to C. C then *withdraws* (:mod:`.withdrawal`): it gives its actors to its peers (:mod:`.handover`), and
-keeps running.
+keeps running. Only the reports of peers that need C count (:mod:`.needs`).
 
 An example
 ----------

@@ -3,7 +3,7 @@
 A node that stops on purpose announces the stop beforehand, normally by setting its status in the directory to DRAINING.
 A node that stops without draining instead sets the flag ``stopping`` in one final reachability query to each peer. The
 peers treat that flag like the status DRAINING. If a node's registration in the directory ends without either
-announcement, the node counts as crashed.
+announcement, the node counts as crashed, until it turns out to have run normally while it could not renew its lease.
 
 A peer that has crashed twice is on *probation* after its restart: it gets no actors while another node can take them.
 
@@ -34,6 +34,7 @@ _MAX_NODES: Final = 1_024
 
 @dataclass(slots=True)
 class _History:
+    ended_at: float
     crashes: int = 0
     longest_uptime: float = 0.0
 
@@ -66,16 +67,26 @@ class Crashes:
             self._up_since.setdefault(node, now)
         elif status is NodeStatus.DRAINING:
             self._up_since.pop(node, None)
-            self._histories.pop(node, None)
+            self.clear(node)
         elif (since := self._up_since.pop(node, None)) is not None and now >= self._outage_until:
-            self._crashed(node, uptime=now - since)
+            self._crashed(node, now, uptime=now - since)
 
-    def _crashed(self, node: NodeId, uptime: float) -> None:
+    def heard(self, node: NodeId, now: float, *, steady_for: float) -> None:
+        """Clear the crashes of a node that is back, and reports that it was steady while its last lease ran out."""
+        history = self._histories.get(node)
+        if history is not None and node in self._up_since and now - steady_for < history.ended_at - self._lease:
+            self.clear(node)
+
+    def clear(self, node: NodeId) -> None:
+        """Discard a node's crashes."""
+        self._histories.pop(node, None)
+
+    def _crashed(self, node: NodeId, now: float, uptime: float) -> None:
         history = self._histories.get(node)
         if history is None or uptime >= _STABLE:
-            self._histories[node] = _History(crashes=1)
+            self._histories[node] = _History(now, crashes=1)
         else:
-            self._histories[node] = _History(history.crashes + 1, max(history.longest_uptime, uptime))
+            self._histories[node] = _History(now, history.crashes + 1, max(history.longest_uptime, uptime))
 
     def on_probation(self, now: float) -> dict[NodeId, float]:
         """Return the running peers that must stay up for longer, each with the seconds that remain."""

@@ -17,9 +17,8 @@ from typing import TYPE_CHECKING, Final
 import anyio
 import anyio.lowlevel
 
-from orbit_net._cluster.directory.placement import can_host
+from orbit_net._cluster.node.hosted_types import hosted_types
 from orbit_net.errors import OrbitError
-from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.directories import JoinedDirectory
@@ -41,7 +40,7 @@ class Handover:
     def __init__(self, parts: NodeParts, directory: JoinedDirectory) -> None:
         self._parts = parts
         self._directory = directory
-        self._peers: dict[NodeId, NodeInfo] = {}
+        self._nodes: dict[NodeId, NodeInfo] = {}
         self._swept_for: tuple[tuple[NodeId, ...], frozenset[str]] | None = None
         self._sweep_at = -inf
         self._sweep_delay = _MIN_SWEEP_DELAY
@@ -49,7 +48,7 @@ class Handover:
     async def advance(self) -> None:
         """Do the part of the handover that is due. Whatever fails is repeated by the next call."""
         parts = self._parts
-        self._update_peers()
+        self._update_nodes()
         if parts.reach.withdrawn:
             for feature in parts.features:  # first, because the peers may need a leader that they can reach to register
                 await feature.step_aside()
@@ -61,21 +60,19 @@ class Handover:
         else:
             self._swept_for = None
 
-    def _update_peers(self) -> None:
+    def _update_nodes(self) -> None:
         """Copy the registrations, and retain those of the reporters: they lose their leases to a blocked leader."""
         parts = self._parts
-        retained = {peer: self._peers[peer] for peer in parts.reach.reporters if peer in self._peers}
-        self._peers = retained | {info.id: info for info in self._directory.nodes if info.id != parts.node_id}
+        retained = {peer: self._nodes[peer] for peer in parts.reach.reporters if peer in self._nodes}
+        self._nodes = retained | {info.id: info for info in self._directory.nodes}
 
     def _types_of_others(self) -> frozenset[str]:
         """Return this node's types that a reachable peer hosts. The rest stays, and still serves local callers."""
         parts = self._parts
-        peers = [info for peer, info in self._peers.items() if peer not in parts.reach.failing]
-        return frozenset(
-            name
-            for name in parts.actors.actors.addressable_types
-            if any(can_host(info, AddressableReference(name, NoKey())) for info in peers)
-        )
+        unusable = {parts.node_id, *parts.reach.failing, *parts.reach.withdrawn_peers}
+        hosted = hosted_types(self._nodes.values(), parts.placement)
+        types = frozenset(name for peer in hosted.keys() - unusable for name in hosted[peer])
+        return types.intersection(parts.actors.actors.addressable_types)
 
     async def _withhold(self, types: frozenset[str]) -> None:
         actor_parts = self._parts.actor_parts

@@ -20,17 +20,19 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.auth.member_gate import is_member
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
+from orbit_net._cluster.node.hosted_types import hosted_types
 from orbit_net._cluster.node.reach.crashes import Crashes
 from orbit_net._cluster.node.reach.evidence import Evidence, Steadiness, Verdict
 from orbit_net._cluster.node.reach.handover import Handover
+from orbit_net._cluster.node.reach.needs import Needs
 from orbit_net._cluster.node.reach.probe import Dialing, Probe
-from orbit_net._cluster.node.reach.withdrawal import Withdrawal
+from orbit_net._cluster.node.reach.withdrawal import Withdrawal, is_outvoted
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net.model import NodeStatus
 from orbit_net.proto.orbit.shared import ReachQueryProto, ReachReportProto
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.node.directories import JoinedDirectory
@@ -51,6 +53,8 @@ _MAX_RATE: Final = 10
 """Checks of healthy peers per second, so that their cost does not grow with the cluster."""
 _STOP_TIMEOUT: Final = 0.25
 """Seconds by which a silent peer may delay a node that stops: a round trip between continents."""
+_UNREACHED_LEASES: Final = 2
+"""Leases until a node that no peer reaches logs a warning. One that can withdraw has done so by then."""
 _MAX_ERROR: Final = 200
 """Characters of a peer's error that are logged."""
 
@@ -72,9 +76,13 @@ class ReachMonitor(Feature):
         self._dialing = Dialing(parts)
         self._steadiness = Steadiness(0.0)
         self._evidence = Evidence()
+        self._needs = Needs(parts.node_id)
+        self._judged_at: dict[NodeId, float] = {}
+        """The peers that judge this node, each with the last time at which its report was available."""
         self._withdrawal = Withdrawal(self._lease)
         self._crashes = Crashes(parts.node_id, self._lease)
         self._probes: dict[NodeId, Probe] = {}
+        self._warn_at: float | None = None
         self._logged: set[NodeId] = set()
         """The peers that were logged as unreachable."""
         self._abandoned: set[NodeId] = set()
@@ -125,10 +133,12 @@ class ReachMonitor(Feature):
                 now = anyio.current_time()
                 self._steadiness.tick(now, now + self._tick, is_overloaded=self._refused() > refused)
                 refused = self._refused()
+                self._update_needs()
                 self._update_probes()
                 self._update_peers(now)
                 if self._is_running and self._has_work:
                     self._update_withdrawal(now)
+                    self._warn_if_unreached(now)
                 for probe in self._probes.values():
                     if now >= probe.due:
                         probe.due = inf
@@ -143,13 +153,31 @@ class ReachMonitor(Feature):
 
     # --- connections to the peers ----------------------------------------------------------------
 
+    def _update_needs(self) -> None:
+        parts = self._parts
+        links = parts.actors._links  # noqa: SLF001 - not public
+        considered = self._state.considered
+        called = [info.id for info in self._directory.nodes if info.id in considered or links.get(info.id) is not None]
+        considered.clear()
+        voters = {voter for feature in parts.features for voter in feature.voters()}
+        self._needs.update(voters, hosted_types(self._directory.nodes, parts.placement), called)
+
+    def _usable_peers(self) -> Iterator[NodeId]:
+        """Yield the peers that this node can connect to, and that have not withdrawn."""
+        for peer in self._probes:
+            if self._evidence.is_reached(peer) and peer not in self._state.withdrawn_peers:
+                yield peer
+
     def _targets(self) -> dict[NodeId, str]:
         """Return the other nodes. Raft members count without a lease too, which an unreachable leader costs them."""
         parts = self._parts
         targets = {}
         if parts.config.has_raft:
             targets = {node: at for node, at in parts.members.addresses().items() if parts.members.is_member(node)}
-        targets |= {info.id: info.target for info in self._directory.nodes}
+        for info in self._directory.nodes:
+            # Only invocations go to the registered address. Behind NAT, Raft may use another one.
+            if info.id not in targets or self._needs.is_host(info.id):
+                targets[info.id] = info.target
         targets.pop(parts.node_id, None)
         return targets
 
@@ -185,8 +213,11 @@ class ReachMonitor(Feature):
         self._state.failing = self._evidence.failing()
         is_reported = probe.report is not None and bool(probe.report.error)
         is_healthy = failure is None and probe.responds and not is_reported
+        # A firewall between tiers is there to stay, and must not cost a connection attempt per tick.
+        is_irrelevant = probe.peer in self._state.unneeded and probe.peer not in self._state.reporters
+        is_settled = failure is None or probe.peer in self._state.failing
         interval = max(_HEALTHY_TICKS * self._tick, len(self._probes) / _MAX_RATE)
-        probe.due = started + interval if is_healthy else started
+        probe.due = started + interval if is_healthy or (is_irrelevant and is_settled) else started
 
     def _is_node(self, node: NodeId) -> bool:
         return node == self._parts.node_id or node in self._probes
@@ -196,14 +227,19 @@ class ReachMonitor(Feature):
         self._crashes.see(node, status, now)
         if status is NodeStatus.ACTIVE:
             self._evidence.registered(node)
+        elif status is NodeStatus.STOPPED and node != self._parts.node_id:
+            self._needs.forget(node)
         self._update_peers(now)
 
     def _update_peers(self, now: float) -> None:
         state = self._state
         own = self._parts.node_id
         state.failing = self._evidence.failing()
+        state.withdrawn_peers = frozenset(peer for peer, report in self._reports().items() if report.withdrawn)
+        others = [peer for peer in self._probes if not self._parts.members.is_member(peer)]
+        state.unneeded = frozenset(peer for peer in others if not self._needs.is_needed(peer))
         # A peer that is down loses its registration within a lease, and is not logged here.
-        for peer in state.failing.keys() - self._logged:
+        for peer in state.faults.keys() - self._logged:
             verdict = self._evidence.verdict(peer)
             if verdict.failing_for >= self._lease and self._directory.knows(peer):
                 self._logged.add(peer)
@@ -212,6 +248,9 @@ class ReachMonitor(Feature):
         for peer in [peer for peer in self._logged if self._evidence.is_reached(peer)]:
             self._logged.discard(peer)
             _log.info("%s can connect to %s again", own, peer, extra={"node": str(own), "peer": str(peer)})
+        if self._parts.config.directory.kind == "raft":
+            for peer in state.reporters:  # they run, but cannot renew their leases if the leader is on this side
+                self._crashes.clear(peer)
         probation = self._crashes.on_probation(now)
         for peer in probation.keys() - state.crashing:
             text = "%s keeps crashing, so %s gives it no actors until it has stayed up for %.0f s"
@@ -225,7 +264,8 @@ class ReachMonitor(Feature):
         if query.stopping:
             self._crashes.see(peer, NodeStatus.DRAINING, anyio.current_time())
         self._evidence.heard(peer, anyio.current_time(), steady_for=query.steady_seconds)
-        verdict = self._evidence.verdict(peer)
+        self._crashes.heard(peer, anyio.current_time(), steady_for=query.steady_seconds)
+        verdict = self._needs.report(peer, self._evidence.verdict(peer), self._usable_peers())
         probe = self._probes.get(peer)
         if not query.withdrawn:
             self._abandoned.discard(peer)
@@ -242,16 +282,56 @@ class ReachMonitor(Feature):
 
     # --- connections to this node ----------------------------------------------------------------
 
+    def _reports(self) -> dict[NodeId, ReachReportProto]:
+        return {peer: probe.report for peer, probe in self._probes.items() if probe.report is not None}
+
+    def _update_judges(self, now: float) -> dict[NodeId, Verdict]:
+        """Return the reports that count."""
+        verdicts = {}
+        for peer, report in self._reports().items():
+            verdict = Verdict(report.reached, report.error, report.failing_seconds)
+            if self._needs.counts(peer, verdict):
+                verdicts[peer] = verdict
+                self._judged_at[peer] = now
+        # A judge stays for a lease, so that one slow response does not turn a minority into a majority.
+        self._judged_at = {peer: at for peer, at in self._judged_at.items() if now - at < self._lease}
+        return verdicts
+
+    def _deciding(self, reports: dict[NodeId, Verdict], now: float) -> tuple[list[Verdict], int]:
+        """Return the reports that decide on a withdrawal, and the number of judges of which it needs a majority."""
+        usable = list(self._usable_peers())
+        if not any(map(self._needs.can_take_over, usable)):
+            return [], 0
+        verdicts = {peer: self._evidence.one_way(peer, reports[peer], now) for peer in usable if peer in reports}
+        # Other judges cannot outvote the voters, which need a leader that they can reach.
+        voters = [peer for peer in self._judged_at if self._needs.is_fellow_voter(peer)]
+        of_voters = [verdicts[peer] for peer in voters if peer in verdicts]
+        if is_outvoted(of_voters, len(voters)):
+            return of_voters, len(voters)
+        return list(verdicts.values()), len(self._judged_at)
+
+    def _warn_if_unreached(self, now: float) -> None:
+        """Log once that no peer can connect, even if none needs this node yet."""
+        reports = self._reports().values()
+        failures = sum(1 for report in reports if report.error)
+        if self._state.withdrawn or not failures or failures < len(self._probes):
+            self._warn_at = None
+        elif self._warn_at is None:
+            self._warn_at = now + _UNREACHED_LEASES * self._lease
+        elif now >= self._warn_at:
+            self._warn_at = inf
+            own = self._parts.node_id
+            text = "no peer can connect to %s at %s: check node.advertise and the firewall"
+            _log.warning(text, own, self._parts.address, extra={"node": str(own)})
+
     def _update_withdrawal(self, now: float) -> None:
         state = self._state
-        reports = {peer: probe.report for peer, probe in self._probes.items() if probe.report is not None}
+        reports = self._update_judges(now)
         state.reporters = tuple(sorted(peer for peer, report in reports.items() if report.error))
-        verdicts = [
-            self._evidence.one_way(peer, Verdict(report.reached, report.error, report.failing_seconds), now)
-            for peer, report in reports.items()
-            if self._evidence.is_reached(peer) and not report.withdrawn
-        ]
-        self._withdrawal.update(now, verdicts, peers=len(self._probes), steady_for=self._steadiness.duration(now))
+        if not self._parts.config.directory.withdraw:
+            return
+        verdicts, judges = self._deciding(reports, now)
+        self._withdrawal.update(now, verdicts, peers=judges, steady_for=self._steadiness.duration(now))
         if self._withdrawal.is_withdrawn == state.withdrawn:
             return
         state.withdrawn = self._withdrawal.is_withdrawn

@@ -18,9 +18,20 @@ class ReachState:
     crashing: frozenset[NodeId] = frozenset()
     """The peers that have crashed repeatedly, and have not stayed up for long enough since."""
     reporters: tuple[NodeId, ...] = ()
-    """The peers that report that they cannot connect to this node, sorted."""
+    """The peers that need this node, and report that they cannot connect to it, sorted."""
     withdrawn: bool = False
     """Whether this node leaves its work to the others, because they cannot connect to it."""
+    withdrawn_peers: frozenset[NodeId] = frozenset()
+    """The peers that report that they have withdrawn."""
+    unneeded: frozenset[NodeId] = frozenset()
+    """The peers to which this node has no reason to connect."""
+    considered: set[NodeId] = field(default_factory=set)
+    """The nodes that were possible hosts of an actor since the monitor last emptied this set."""
+
+    @property
+    def faults(self) -> dict[NodeId, float]:
+        """The part of ``failing`` that an operator has to repair."""
+        return {peer: since for peer, since in self.failing.items() if peer not in self.unneeded}
 
     def is_avoided(self, node: NodeId) -> bool:
         """Return whether a node should get no actors while another one can take them."""
@@ -28,6 +39,7 @@ class ReachState:
 
     def preferred(self, hosts: list[NodeId]) -> list[NodeId]:
         """Return the best of an actor's possible hosts. It is empty only if ``hosts`` is."""
+        self.considered |= {*hosts}
         if not self.failing and not self.crashing:
             return hosts
         reachable = [node for node in hosts if node not in self.failing]

@@ -22,6 +22,12 @@ _RELAPSE: Final = 60
 """Leases after a return within which another withdrawal doubles the wait: ten minutes by default."""
 
 
+def is_outvoted(verdicts: Collection[Verdict], peers: int) -> bool:
+    """Return whether enough of a number of ``peers`` report a failure."""
+    reporters = sum(1 for verdict in verdicts if verdict.error)
+    return reporters >= _MIN_REPORTERS and reporters > peers / 2
+
+
 class Withdrawal:
     """The state of one node, whose directory has a lease of ``lease`` seconds."""
 
@@ -37,17 +43,16 @@ class Withdrawal:
 
         Args:
             now: The current time.
-            verdicts: The reports of the peers that could take over: this node can connect to them, and they have not
+            verdicts: The reports of the peers that judge this node, if it can connect to them and they have not
                 withdrawn. So a fault that affects all nodes makes none withdraw.
-            peers: The number of other nodes, including those that give no report.
+            peers: The number of all peers that judge this node.
             steady_for: Seconds for which this node has been neither stalled nor overloaded.
         """
         if self.is_withdrawn:
             self._consider_return(now, verdicts)
             return
-        reporters = sum(1 for verdict in verdicts if verdict.error and verdict.failing_for >= self._lease)
-        is_majority = reporters > peers / 2
-        if reporters >= _MIN_REPORTERS and is_majority and steady_for >= self._lease:
+        lasting = [verdict for verdict in verdicts if verdict.failing_for >= self._lease]
+        if is_outvoted(lasting, peers) and steady_for >= self._lease:
             is_relapse = now - self._returned_at < _RELAPSE * self._lease
             if is_relapse:
                 self._hold = min(2 * self._hold, _MAX_HOLD * self._lease)

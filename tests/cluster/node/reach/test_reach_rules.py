@@ -212,6 +212,17 @@ def test_probation_follows_repeated_crashes_and_outlasts_the_time_between_them(l
     assert probation_after(*lives) == probation
 
 
+@pytest.mark.parametrize(("steady_for", "is_crashing"), [(LONG, False), (LEASE, True)])
+def test_node_that_ran_steadily_while_its_lease_expired_has_not_crashed(steady_for, is_crashing):
+    crashes = Crashes(A, LEASE)
+    crashes.see(B, NodeStatus.ACTIVE, 0)
+    for now in (100, 200):
+        crashes.see(B, NodeStatus.STOPPED, now)
+        crashes.see(B, NodeStatus.ACTIVE, now + 1)
+        crashes.heard(B, now + 2, steady_for=steady_for)
+    assert bool(crashes.on_probation(203)) is is_crashing
+
+
 def test_leases_that_all_nodes_lose_in_an_outage_of_the_directory_are_no_crashes():
     crashes = Crashes(A, LEASE)
     crashes.see(B, NodeStatus.ACTIVE, 0)
