@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from orbit_net.cli import main
-from support.pytest_run import passed
+from support.pytest_run import run_pytest
 
 pytestmark = pytest.mark.once
 
@@ -25,6 +25,7 @@ LOGGED = {
     "greeter/retries.py": r"(.*/greeter.Greeter/Say .*UNAVAILABLE.*\n)+",
 }
 """The warnings that a program provokes: Raft nodes that lose their leader, and retries. The others log nothing."""
+PLUGINS = ["-p", "orbit_net.testing.pytest", "-p", "anyio", "-p", "no:cacheprovider"]
 RUN = "anyio.run(main)"
 TRIO = 'anyio.run(main, backend="trio")'
 RUNS = sorted({*zip(EXAMPLES, cycle([RUN, TRIO]), strict=False), ("chat/room.py", RUN), ("chat/room.py", TRIO)})
@@ -70,16 +71,33 @@ def test_transports_example_runs_on_the_loop_that_its_argument_names(loop, folde
 
 
 @pytest.mark.slow
-def test_tests_of_the_greeter_example_pass(folder):
-    command = "python -m pytest -q docs/examples/greeter/test_greeter.py"
-    assert f"```sh\n{command}\n```" in (FOLDER / "README.md").read_text("utf-8")
-    assert passed(folder / "greeter", ["anyio"]) == 4
+@pytest.mark.parametrize("name", ["greeter", "wallet"])
+def test_tests_of_an_example_pass_as_the_page_runs_them(name):
+    arguments = f"-q --import-mode=prepend docs/examples/{name}/test_{name}.py"
+    assert f"```sh\npython -m pytest {arguments}\n```" in (FOLDER / "README.md").read_text("utf-8")
+    done = run_pytest(ROOT, *arguments.split(), *PLUGINS, "-p", "timeout")
+    assert "4 passed in" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_wallet_example_fails_if_a_line_of_an_upgrade_step_is_lost(folder):
+    program = folder / "wallet" / "wallet.py"
+    program.write_text(re.sub(r'.*data\["limit"\] = .*\n', "", program.read_text("utf-8")), "utf-8")
+    output = run_pytest(program.parent, "-q", *PLUGINS).stdout
+    assert "2 failed, 2 passed" in output
+    assert "Decimal('50000')" in output
+
+
+def test_guide_shows_the_test_of_the_wallet_example():
+    source = (FOLDER / "wallet" / "test_wallet.py").read_text("utf-8")
+    assert source[source.index("STORED =") :] in (ROOT / "docs" / "cluster" / "changing-actors.md").read_text("utf-8")
 
 
 def test_every_example_program_is_listed_in_the_docs():
     """A program that the page does not name is not run."""
     programs = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*.py") if "generated" not in path.parts}
     programs -= {"profiles/service.py", "profiles/client.py"}  # test_monitoring.py runs them
+    programs -= {"wallet/wallet.py", "wallet/test_wallet.py"}
     others = {"transports.py", "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
     assert programs == {*EXAMPLES, *others}
 
