@@ -80,3 +80,16 @@ async def test_actor_records_in_format_version_2_load_with_type_tags_and_idempot
     assert await cluster.actor(Ledger, "a").describe() == repr(
         Book([Charge(1), Refund(2), Refund(3)], opened, (1, [2]))
     )
+
+
+@pytest.mark.anyio
+async def test_record_with_the_time_of_a_deletion_loses_only_the_earlier_receipts(actor_cluster, monkeypatch):
+    data = RECORDS.with_name("actor-record-1-deleted.json").read_bytes()
+    store = MemoryStore()
+    store.apply([Write("Ledger/a", 0, 0, data)])
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: json.loads(data)["deleted"] / 1_000)
+        cluster = await actor_cluster(Ledger, store=store)
+    await anyio.sleep(37 * 3_600)
+    assert await cluster.actor(Ledger, "a").describe() == repr(Book(extra="new"))
+    assert list(json.loads((await store.load("Ledger/a")).data)["keys"]["receipts"]) == ["after"]

@@ -1,17 +1,14 @@
-"""Removes the expired receipts of deleted actors, whose results may be personal data.
+"""Removes the expired receipts of deleted state, whose results may be personal data.
 
-A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. A deleted actor still
-has a record in the store, which holds no state but may hold receipts.
+A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. The receipts up to a
+deletion expire after 24 hours (:mod:`.receipts`), as do all those of a record without state. An actor drops them when
+it saves, but it may never save again.
 
-An actor drops expired receipts only when it adds a new one to the same table (:mod:`.receipts`). A deleted actor may
-never be called again, so its last receipts would stay for ever.
-
-To remove those receipts, the nodes periodically *sweep* the store: they read all of it, a page at a time. If a record
-has no state, and its newest receipt is 24 hours old, the node removes all its receipts. If the actor has a second
-record for receipts (its :mod:`archive`), the node empties that too.
+So the nodes periodically *sweep* the store: they read all of it, a page at a time, and remove the expired receipts. If
+an actor has a second record for receipts (its :mod:`archive`), they remove the copies there too.
 
 The actor's main record stays in the store, and keeps the time of the newest removed receipt
-(:meth:`Receipts.without_results`). The actor needs that time to reject a very late retry. If the call was first sent at
+(:meth:`Receipts.without_expired`). The actor needs that time to reject a very late retry. If the call was first sent at
 or before that time, it may already have been applied, and no receipt is left to show it.
 
 The nodes could avoid sweeps by adding each deleted actor to the store's index of due reminders. They do not, for three
@@ -26,8 +23,8 @@ A sweep needs no lease, and does not activate the actor. It is safe even if the 
 - The sweep never overwrites a save, because its write succeeds only if the record still has the version that the sweep
   has read.
 - The write leaves the record's fencing token unchanged.
-- An active actor with deleted state stops using its cached record before a sweep can change that record. It does so one
-  hour before its receipts expire, in case the sweeping node's clock is ahead.
+- An active actor stops using its cached record once a receipt has expired.
+- If a sweep comes between an actor's read and its save, the actor sees that only receipts have gone, and saves again.
 
 If the store is small, each node sweeps all of it independently. If it is large, the nodes share their progress in the
 record ``#sweep``. One node then sweeps for the whole cluster, and another can continue if that node restarts::
@@ -41,6 +38,7 @@ hint: if two nodes sweep concurrently, they merely repeat each other's reads.
 from __future__ import annotations
 
 import logging
+import re
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -49,16 +47,17 @@ import anyio
 
 from orbit_net._base.strict_json import read_json, write_json, write_unicode_json
 from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
-from orbit_net._cluster.actors.durable.records.archive import archive_of, with_archive
+from orbit_net._cluster.actors.durable.records.archive import ARCHIVES, archive_of, fitted, with_archive
 from orbit_net._cluster.actors.durable.records.document import ARCHIVED, FORMAT, expecting_document, parse_record
-from orbit_net._cluster.actors.durable.records.receipts import TABLES, read_receipts
+from orbit_net._cluster.actors.durable.records.receipts import FIELDS, read_receipts
 from orbit_net._cluster.actors.durable.schema.guard import cause_of
 from orbit_net._cluster.state.listing import may_lack_state
-from orbit_net._cluster.state.store import Conflict, Fenced, Write, is_actor
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, Conflict, Fenced, Write, is_actor
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._cluster.actors.durable.records.receipts import Receipts
     from orbit_net._cluster.state.store import Record, StateStore
 
 _log: Final = logging.getLogger("orbit_net.messaging")
@@ -66,6 +65,8 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 PROGRESS: Final = "#sweep"
 """The ID of the record. No actor's ID starts with ``#``."""
 
+_DELETED: Final = re.compile(rb'"deleted":\s*\d')
+"""Finds the time of a deletion without parsing the record. A field of the state may match too."""
 _FIRST_DELAY: Final = 10.0
 """Seconds from a node's start to its first check. Joining and the first activations come first."""
 CHECK_INTERVAL: Final = 3_600.0
@@ -118,7 +119,10 @@ async def sweep(store: StateStore, now: Callable[[], int]) -> None:
             if not page or page[-1].actor == after:
                 break
             for record in page:
-                await _sweep_record(store, record, now())
+                if record.actor.startswith(ARCHIVES):
+                    await _sweep_archive(store, record, now())
+                else:
+                    await _sweep_record(store, record, now())
             after = page[-1].actor
             if pages % _PAGES_PER_SAVE == 0:
                 version = await _save_progress(store, Progress(version, after, now()))
@@ -128,7 +132,7 @@ async def sweep(store: StateStore, now: Callable[[], int]) -> None:
 
 
 async def _sweep_record(store: StateStore, record: Record, now: int) -> None:
-    if not (is_actor(record.actor) and may_lack_state(record)):
+    if not (is_actor(record.actor) and (may_lack_state(record) or _DELETED.search(record.data))):
         return
     try:
         stored = parse_record(record.data)
@@ -139,27 +143,61 @@ async def _sweep_record(store: StateStore, record: Record, now: int) -> None:
         return
     if data is None:
         return
-    writes = [Write(record.actor, record.version, record.fence, data, record.due, record.due)]
-    # An archive outlives the record of format 2 that needed it.
-    if (archive := await store.load(archive_of(record.actor))) is not None:
-        empty = write_unicode_json({"format": FORMAT, "actor": record.actor}).encode()
-        writes.append(Write(archive.actor, archive.version, archive.fence, empty))
-    with suppress(Conflict, Fenced):  # the actor is in use again
-        await store.commit(writes)
+    write = Write(record.actor, record.version, record.fence, data, record.due, record.due)
+    name = archive_of(record.actor)
+    empty = write_unicode_json({"format": FORMAT, "actor": record.actor}).encode()
+    with suppress(Conflict, Fenced, Mismatch):  # the actor is in use again, or its archive is damaged
+        if len(data) + len(empty) > MAX_COMMIT_BYTES:
+            # The record still needs its archive. Its horizons must move before the receipts there go.
+            await store.commit(await fitted(store, [write]))
+            if (archive := await store.load(name)) is not None:
+                await _remove_copies(store, archive, _receipts_of(stored).deleted, now)
+        elif (archive := await store.load(name)) is not None:
+            await store.commit([write, Write(name, archive.version, archive.fence, empty)])
+        else:
+            await store.commit([write])
+
+
+async def _sweep_archive(store: StateStore, archive: Record, now: int) -> None:
+    """Remove the copies of expired receipts that an actor has dropped itself. An archive outlives its use."""
+    with suppress(Conflict, Mismatch):
+        copies = parse_record(archive.data)
+        if copies.keys().isdisjoint(FIELDS) or (record := await store.load(str(copies.get("actor")))) is None:
+            return
+        stored = parse_record(record.data)
+        receipts = _receipts_of(stored)
+        if stored["format"] != ARCHIVED and receipts.without_expired(now) is receipts:
+            await _remove_copies(store, archive, receipts.deleted, now)
+
+
+async def _remove_copies(store: StateStore, archive: Record, deleted: int, now: int) -> None:
+    copies = parse_record(archive.data)
+    with expecting_document():
+        receipts = read_receipts(copies)._replace(deleted=deleted)
+    if (rest := receipts.without_expired(now)) is not receipts:
+        data = _with_receipts(copies, rest._replace(deleted=0))
+        await store.commit([Write(archive.actor, archive.version, archive.fence, data)])
 
 
 def _swept(stored: dict[str, Any], now: int) -> bytes | None:
-    """Return a parsed record without its receipts, or None to leave it as it is. Raises :class:`Mismatch`."""
-    with expecting_document():
-        if stored["state"] is not None:
-            return None
-        receipts = read_receipts(stored)
-    expiry = receipts.expiry
-    if expiry is None or now < expiry:
+    """Return a parsed record without its expired receipts, or None if it has none. Raises :class:`Mismatch`."""
+    receipts = _receipts_of(stored)
+    rest = receipts.without_expired(now)
+    if rest is receipts:
         return None
-    rest = {name: value for name, value in stored.items() if name not in (*TABLES, "leads")}
-    unclosed = write_unicode_json(rest).removesuffix("}")
-    return f"{unclosed}{receipts.without_results(now).fields()}}}".encode()
+    return _with_receipts(stored, rest._replace(deleted=0) if stored["state"] is None else rest)
+
+
+def _receipts_of(stored: dict[str, Any]) -> Receipts:
+    with expecting_document():
+        receipts = read_receipts(stored)
+        return receipts.of_deleted_state() if stored["state"] is None else receipts
+
+
+def _with_receipts(stored: dict[str, Any], receipts: Receipts) -> bytes:
+    others = {name: value for name, value in stored.items() if name not in FIELDS}
+    unclosed = write_unicode_json(others).removesuffix("}")
+    return f"{unclosed}{receipts.fields()}}}".encode()
 
 
 async def _read_progress(store: StateStore) -> Progress:

@@ -31,13 +31,15 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.state.store import Record, StateStore
 
+ARCHIVES: Final = "#receipts/"
+"""The start of each archive's ID."""
 _SMALL: Final = 1_024
 """Bytes of receipts that are not worth a write of the archive."""
 
 
 def archive_of(actor: str) -> str:
     """Return the ID of an actor's archive. No actor's ID starts with ``#``."""
-    return f"#receipts/{blake2b(actor.encode(), digest_size=16).hexdigest()}"
+    return f"{ARCHIVES}{blake2b(actor.encode(), digest_size=16).hexdigest()}"
 
 
 def with_archive(stored: dict[str, Any], archive: Record | None) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from orbit_net._cluster.actors.durable.encoding.tags import with_tags
 from orbit_net._cluster.actors.durable.records.archive import archive_of, with_archive
 from orbit_net._cluster.actors.durable.records.document import ARCHIVED, expecting_document, parse_record
 from orbit_net._cluster.actors.durable.records.editable import to_editable
-from orbit_net._cluster.actors.durable.records.receipts import TABLES, read_receipts
+from orbit_net._cluster.actors.durable.records.receipts import FIELDS, read_receipts
 from orbit_net._cluster.actors.durable.records.reminders import read_reminders
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ async def read_parts(store: StateStore, record: Record | None) -> Parts:
                 parts.unreadable["the archived receipts"] = str(error)
         with expecting_document():
             read_receipts(stored)
-        parts.receipts.update({name: stored[name] for name in (*TABLES, "leads") if name in stored})
+        parts.receipts.update({name: stored[name] for name in FIELDS if name in stored})
     except Mismatch as error:
         parts.unreadable["the receipts"] = str(error)
     return parts

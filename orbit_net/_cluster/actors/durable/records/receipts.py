@@ -67,6 +67,13 @@ For an hour, the actor would then reject every retry that has no receipt.
 So the actor gives that receipt the time on the actor's own clock, 10:00. The actor also records that this caller's
 clock is one hour ahead, which is the caller's *lead*. When the same caller retries a call, the actor subtracts the lead
 from the call's time before comparing it with the horizon.
+
+Receipts of deleted state
+-------------------------
+
+A table normally drops old receipts only when it gets a new one, since a key that stays longer still prevents a second
+run. But a result may hold personal data that a deletion was meant to erase. So the receipts up to a deletion *expire*
+after 24 hours, also if the actor has new state by then. The record keeps the time of the deletion for that purpose.
 """
 
 from __future__ import annotations
@@ -84,12 +91,14 @@ from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT, SETTLED
 from orbit_net.model import InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from orbit_net._cluster.actors.durable.records.fingerprint import Fingerprint
 
 TABLES: Final = ("keys", "slots", "retries")
 """The names of the tables in a record."""
+FIELDS: Final = (*TABLES, "leads", "deleted")
+"""All the fields of a record that belong to its receipts."""
 
 _MAX_RESULT: Final = 16_384
 """Maximum bytes of a result that a receipt keeps."""
@@ -128,6 +137,9 @@ class Receipt(NamedTuple):
     result: str | None
     failure: str | None = None
     note: str = ""
+
+
+_NO_RECEIPT: Final = Receipt(0, 0, None)
 
 
 def _entry(name: str, receipt: Receipt) -> tuple[Receipt, str]:
@@ -193,11 +205,19 @@ class Table(NamedTuple):
         table = Table(entries, size, self.forgotten, self.recent, self.has_notes or bool(receipt.note))
         return table.forgetting(dropped, now) if dropped or self.recent or self.forgotten > now else table
 
-    def emptied(self, now: int) -> Table:
-        """Return the table after all its receipts were dropped."""
-        if not self.entries:
+    def times(self) -> Iterator[int]:
+        """Return the times of the receipts, in the order in which they were saved."""
+        return (receipt.at for receipt, _ in self.entries.values() if receipt != _NO_RECEIPT)
+
+    def after(self, cutoff: int, now: int) -> Table:
+        """Return the table without the receipts up to the time ``cutoff``."""
+        dropped = [at for at in self.times() if at <= cutoff]
+        if not dropped:
             return self
-        return self.added(_NO_SLOT, Receipt(0, 0, None), now, limit=1, retention=0)
+        entries = {name: entry for name, entry in self.entries.items() if entry[0].at > cutoff}
+        entries = entries or {_NO_SLOT: _entry(_NO_SLOT, _NO_RECEIPT)}
+        size = sum(size_of(text) for _, text in entries.values())
+        return self._replace(entries=entries, size=size).forgetting(max(dropped), now)
 
     def field(self, name: str) -> str:
         """Return the table as a field of the document, with a leading comma; nothing if it is empty."""
@@ -234,33 +254,62 @@ class Receipts(NamedTuple):
         slots: By the retry slots of the callers' runtimes.
         retries: By slot, the last call that was saved in a repeated attempt. Its first may still be on its way.
         leads: By caller, for those whose clocks were ahead.
+        deleted: The time up to which receipts belong to deleted state, or 0.
     """
 
     keys: Table = Table()
     slots: Table = Table()
     retries: Table = Table()
     leads: Mapping[str, Lead] = _EMPTY
+    deleted: int = 0
 
     def fields(self) -> str:
         """Return the fields of the document, each with a leading comma."""
-        keys, slots, retries, leads = self
+        keys, slots, retries, leads, deleted = self
         text = slots.field("slots")
         if keys.entries or retries.entries:
             text = f"{keys.field('keys')}{text}{retries.field('retries')}"
+        if deleted:
+            text += f',"deleted":{deleted}'
         return f'{text},"leads":{write_unicode_json(leads)}' if leads else text
+
+    def of_deleted_state(self, now: int = 0) -> Receipts:
+        """Return the receipts, all marked to expire. With ``now``, so is the one that the running call will get."""
+        times = [*self.keys.times(), *self.slots.times(), *self.retries.times()]
+        return self._replace(deleted=max(self.deleted, now, *times))
 
     @property
     def expiry(self) -> int | None:
-        """The time at which all receipts are as old as keys are kept, or None if there are no receipts."""
-        times = [receipt.at for receipt, _ in self.keys.entries.values()]
-        for table in (self.slots, self.retries):
-            times += [receipt.at for slot, (receipt, _) in table.entries.items() if slot != _NO_SLOT]
-        return max(times) + _KEY_RETENTION if times else None
+        """The time at which the oldest receipt of deleted state expires, or None if there is none."""
+        oldest = [next(table.times(), None) for table in (self.keys, self.slots, self.retries)]
+        return min((at + _KEY_RETENTION for at in oldest if at is not None and at <= self.deleted), default=None)
 
-    def without_results(self, now: int) -> Receipts:
-        """Return what must stay after the :attr:`expiry`: the times by which a very late attempt is rejected."""
-        emptied = Receipts(Table(), self.slots.emptied(now), self.retries.emptied(now), self.leads)
-        return emptied._with_lead(NO_HEADER, now)
+    def without_expired(self, now: int) -> Receipts:
+        """Drop the expired receipts of deleted state. Return the same object if there are none.
+
+        The times by which a very late attempt is rejected stay.
+        """
+        expiry = self.expiry
+        if expiry is None or now < expiry:
+            return self
+        cutoff = min(self.deleted, now - _KEY_RETENTION)
+        keys = self.keys.after(cutoff, now)
+        if not any(keys.times()):
+            keys = Table()  # nothing reads its horizon
+        rest = Receipts(keys, self.slots.after(cutoff, now), self.retries.after(cutoff, now), self.leads, self.deleted)
+        return rest._with_lead(NO_HEADER, now)
+
+    def has_only_lost_some_of(self, before: Receipts) -> bool:
+        """Return whether these are the receipts of ``before`` without at least one, as after a sweep."""
+        return self._calls() < before._calls()
+
+    def _calls(self) -> set[tuple[str, str, int, str | int]]:
+        return {
+            (table, name, receipt.at, receipt.request)
+            for table in TABLES
+            for name, (receipt, _) in getattr(self, table).entries.items()
+            if receipt != _NO_RECEIPT
+        }
 
     def earlier_outcome(
         self, header: Header, fingerprint: Fingerprint | None, now: int
@@ -330,14 +379,14 @@ class Receipts(NamedTuple):
         return self._with_slot(header, receipt, now)
 
     def _with_slot(self, header: Header, receipt: Receipt, now: int) -> Receipts:
-        keys, slots, retries, leads = self
+        keys, slots, retries, leads, deleted = self
         slots = slots.added(header.slot, receipt, now, limit=_SLOTS, retention=_SLOT_RETENTION)
         if header.repeated:
             retry = Receipt(receipt.at, header.sequence, None)
             retries = retries.added(header.slot, retry, now, limit=_SLOTS, retention=_KEY_RETENTION)
         elif retries.recent or retries.forgotten > now:
             retries = retries.forgetting(0, now)
-        receipts = Receipts(keys, slots, retries, leads)
+        receipts = Receipts(keys, slots, retries, leads, deleted)
         return receipts._with_lead(header, now) if leads or header.sent > now else receipts
 
     def _with_lead(self, header: Header, now: int) -> Receipts:
@@ -354,7 +403,7 @@ class Receipts(NamedTuple):
         if len(leads) > _SLOTS:
             least = min(sorted(leads.keys() - {_OTHERS}), key=lambda caller: leads[caller].lead)
             leads[_OTHERS] = leads.pop(least).merged(leads.get(_OTHERS))
-        return Receipts(keys, slots, retries, leads)
+        return Receipts(keys, slots, retries, leads, self.deleted)
 
 
 def _is_same_call(receipt: Receipt, header: Header, fingerprint: Fingerprint) -> bool:
@@ -379,7 +428,7 @@ def read_receipts(document: Mapping[str, Any]) -> Receipts:
     """Return the receipts of a parsed record. Raises :class:`Mismatch`, or another error if it has the wrong form."""
     keys, slots, retries = (_read_table(name, document[name]) if name in document else Table() for name in TABLES)
     leads = within("leads", _read_leads, document["leads"]) if "leads" in document else _EMPTY
-    return Receipts(keys, slots, retries, leads)
+    return Receipts(keys, slots, retries, leads, int(document.get("deleted", 0)))
 
 
 def _read_table(name: str, stored: Mapping[str, Any]) -> Table:

@@ -16,7 +16,7 @@ from orbit_net._cluster.actors.durable.header import MAX_KEY, Header
 from orbit_net._cluster.actors.durable.turns.turn_context import TurnContext
 from orbit_net._cluster.actors.links.call_order import Line, Place, placed_invocation
 from orbit_net._cluster.actors.reference import ActorRef, arguments_text
-from orbit_net._cluster.actors.reply_to import BLOCKED, SETTLED, STALE
+from orbit_net._cluster.actors.reply_to import SETTLED, STALE
 from orbit_net._cluster.model.message import DurableInvocation, new_invocation
 from orbit_net._rpc.deadline import binding_deadline
 from orbit_net.errors import (
@@ -135,7 +135,6 @@ class DurableRef(ActorRef):
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
         node, timeout, started, attempts = self._host.node, self.timeout, current_backend().clock(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
-        blocked = 0
         place = Place()  # kept between the attempts, so that later calls do not overtake a repetition
         try:
             while True:
@@ -149,8 +148,7 @@ class DurableRef(ActorRef):
                     timeout = min(started + limit, binding_deadline() or inf) - anyio.current_time() - delay
                     lost = isinstance(error, ConnectionLost)
                     stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
-                    blocked += str(error) == BLOCKED  # once may be a paused process
-                    if timeout <= 0 or blocked > 1 or not (lost or stale):
+                    if timeout <= 0 or place.blocked > 1 or not (lost or stale):
                         if in_doubt and not _is_conclusive(error):
                             kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
                             text = f"an earlier attempt of {self.reference}.{method} may have been applied"

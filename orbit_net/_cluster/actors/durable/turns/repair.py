@@ -17,6 +17,7 @@ from orbit_net._cluster.actors.durable.records.archive import fitted, state_size
 from orbit_net._cluster.actors.durable.records.document import FORMAT
 from orbit_net._cluster.actors.durable.records.editable import validated
 from orbit_net._cluster.actors.durable.records.inspection import REMINDER, STATE, read_parts, reminder_part
+from orbit_net._cluster.actors.durable.records.receipts import read_receipts
 from orbit_net._cluster.actors.durable.schema.guard import cause_of
 from orbit_net._cluster.actors.durable.schema.migration import converted
 from orbit_net._cluster.actors.durable.turns.storage import MAX_STATE
@@ -123,6 +124,8 @@ def _changed(parts: Parts, repair: Repair, definition: ActorDefinition | None, a
     """Return the parts after a repair. Of the unreadable ones, only those remain that it was not meant to remove."""
     state, reminders, _, unreadable = parts
     if repair.action == "put":
+        if state.get("state") is None and (deleted := read_receipts(parts.receipts).of_deleted_state().deleted):
+            parts = parts._replace(receipts={**parts.receipts, "deleted": deleted})
         state = _new_state(repair, definition, state.get("state"), actor)
         removed = {STATE}
     elif repair.action == "delete":

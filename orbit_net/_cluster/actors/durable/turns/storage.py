@@ -53,8 +53,6 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 _ABSENT: Final = Snapshot()
 MAX_STATE: Final = 512 * 1_024
 """Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
-_CLOCK_MARGIN: Final = 3_600_000
-"""Milliseconds by which the clock of the node that sweeps may be ahead. Beyond that, one save is stale and retried."""
 
 
 class Storage:
@@ -91,7 +89,7 @@ class Storage:
         self._fresh = 0
         """The refresh that gave the snapshot, or 0 if the record may have changed since."""
         self._trusted_until: int | None = None
-        """For a record without state, the time from which the :mod:`sweeper` may write it."""
+        """For a record with receipts of deleted state, the time from which the :mod:`sweeper` may write it."""
 
     def is_current(self, loads: int) -> bool:
         """Return whether the snapshot serves a call that arrived when :attr:`loads` had this value."""
@@ -173,8 +171,8 @@ class Storage:
         if document.state is not None and document.state.defaults is not COMPLETE:
             document = document._replace(state=document.state._replace(defaults=COMPLETE))
         self.snapshot, self.trusted = Snapshot(version, fence, document), True
-        expiry = document.receipts.expiry if document.state is None else None
-        self._trusted_until = None if expiry is None else expiry - _CLOCK_MARGIN
+        receipts = document.receipts.of_deleted_state() if document.state is None else document.receipts
+        self._trusted_until = receipts.expiry if receipts.deleted else None
         if document.reminders:
             self._host.expect_reminder(document.due or 0)
             since = (one.since or 0 for one in document.reminders.values() if one.retry is None or one.failures)
@@ -191,6 +189,8 @@ class Storage:
 
     async def save(self, document: Document | None, transaction: Transaction | None = None) -> InvocationFailure | None:
         """Commit a new document, if any, together with a transaction's entries. Return the failure, if any."""
+        if document is not None and document.receipts.deleted:
+            document = document._replace(receipts=document.receipts.without_expired(self._host.now()))
         if transaction is None or not transaction.entries:
             if document is None:
                 return None
@@ -254,7 +254,13 @@ class Storage:
             transaction.outcomes = {write.actor: UNKNOWN for write in writes}
         started = self._host.timers.now()
         try:
-            versions = await self._host.store.commit(writes)
+            try:
+                versions = await self._host.store.commit(writes)
+            except Conflict:
+                # A transaction is attempted again anyway.
+                if transaction is not None or (swept := await self._version_after_sweep()) is None:
+                    raise
+                versions = await self._host.store.commit([self._write(self.snapshot, document)._replace(version=swept)])
             if transaction is not None:
                 transaction.committed({write.actor: one for write, one in zip(writes, versions, strict=True)})
             version, outcome = versions[len(writes) - 1], "saved"
@@ -271,6 +277,16 @@ class Storage:
         else:
             self.adopt(document, version)
         return None
+
+    async def _version_after_sweep(self) -> int | None:
+        """Return the record's version if only a sweep has changed it since the snapshot, and otherwise None."""
+        before = self.snapshot.document
+        if not self.snapshot.version or (before.state is not None and not before.receipts.deleted):
+            return None
+        loaded = await self.load()
+        if not isinstance(loaded, Snapshot) or loaded.fence != self.snapshot.fence:
+            return None
+        return loaded.version if loaded.document.is_swept_form_of(before) else None
 
     def _failed(self, reason: str, platform: str) -> InvocationFailure:
         self.broken = True

@@ -194,7 +194,7 @@ class TurnContext(WaitChain):
         self._state = None
         if self.unknown is not None:
             self.unknown.clear_objects()
-        self.document = Document(None, {}, self.document.receipts)
+        self.document = Document(None, {}, self.document.receipts.of_deleted_state(self.owner.host.now()))
 
     def finish(self, actor: object, *, may_save: bool = True) -> Document:
         """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
@@ -203,7 +203,12 @@ class TurnContext(WaitChain):
             return document
         changed = state.changed(may_save=may_save)
         self.owner.definition.state.report_references(actor, state.value)
-        return document if changed is None else Document(changed, document.reminders, document.receipts)
+        if changed is None:
+            return document
+        receipts = document.receipts
+        if document.state is None and (receipts.keys.entries or receipts.slots.entries):
+            receipts = receipts.of_deleted_state()  # an operator's deletion, or an earlier release's, leaves no mark
+        return Document(changed, document.reminders, receipts)
 
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
         """Return the JSON of the arguments of a timer or reminder, and their tags.

@@ -8,11 +8,13 @@ import anyio
 import pytest
 
 from orbit_net._cluster.actors.durable.background import sweeper
+from orbit_net._cluster.actors.durable.definition import ActorDefinition
 from orbit_net._cluster.actors.durable.header import Header
-from orbit_net._cluster.actors.durable.records.archive import archive_of
+from orbit_net._cluster.actors.durable.records.archive import archive_of, with_archive
 from orbit_net._cluster.actors.durable.records.receipts import Receipts, read_receipts
+from orbit_net._cluster.actors.durable.turns import repair
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
-from orbit_net._cluster.state.store import Write
+from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, Write
 from orbit_net.actors import Actor
 from orbit_net.errors import StorageError
 from orbit_net.testing import ActorCluster, virtual_time
@@ -27,6 +29,8 @@ SECRET = "12 Secret Street"
 KEYS = {"forgotten": 0, "receipts": {"order-7": [THEN, "5c1e0d7a9b3f2e41", json.dumps(SECRET), None]}}
 TOMBSTONE = {"format": 1, "schema": 1, "state": None, "keys": KEYS}
 SWEPT = {"format": 1, "schema": 1, "state": None}
+REUSED = TOMBSTONE | {"state": {"address": "new"}, "deleted": THEN}
+NEWER = {"forgotten": 0, "receipts": {"caller.0": [THEN + 1, 1, "null", None]}}
 
 
 @dataclass
@@ -44,6 +48,12 @@ class Order(Actor[Basket]):
 
     async def forget(self) -> None:
         self.delete_state()
+
+    async def close(self) -> str:
+        address = self.state.address
+        self.delete_state()
+        self.state.address = "closed"
+        return address
 
     async def count_runs(self) -> int:
         return self.runs
@@ -98,6 +108,90 @@ async def test_results_go_within_37_hours_in_a_users_test_too(actor_cluster):
     assert await cluster.actor(Order, "o", idempotency_key="request").ship("elsewhere") == "elsewhere"
 
 
+def has_secret(store):
+    return any(b"Secret" in record.data for record in store.records.values())
+
+
+@pytest.mark.parametrize("deletion", ["forget", "close"])
+@pytest.mark.parametrize("later_calls", [0, 1, 26])
+async def test_results_go_although_the_actor_is_used_again(deletion, later_calls):
+    store = ScriptedStore()
+    async with sweeping(store) as cluster:
+        await cluster.actor(Order, "o", idempotency_key="first").ship(SECRET)
+        await anyio.sleep(60)
+        await getattr(cluster.actor(Order, "o", idempotency_key="last"), deletion)()
+        for hour in range(26):
+            if hour < 24:
+                assert await cluster.actor(Order, "o", idempotency_key="first").ship(SECRET) == SECRET
+            await anyio.sleep(HOUR)
+            if hour < later_calls:
+                await cluster.actor(Order, "o").ship(f"street {hour}")
+        assert not has_secret(store)
+        assert await cluster.actor(Order, "o").count_runs() == 1 + later_calls
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+async def test_key_of_present_state_still_prevents_a_second_run_after_three_days(was_deleted):
+    async with sweeping(ScriptedStore()) as cluster:
+        if was_deleted:
+            await cluster.actor(Order, "o").close()
+            await anyio.sleep(1)
+        for _ in range(2):
+            await cluster.actor(Order, "o", idempotency_key="webhook").ship(SECRET)
+            await anyio.sleep(72 * HOUR)
+        assert await cluster.actor(Order, "o").count_runs() == 1
+
+
+@pytest.mark.parametrize("writer", ["call", "operator"])
+async def test_results_go_if_a_tombstone_without_the_time_of_its_deletion_gets_state(writer):
+    store = store_with(o=TOMBSTONE)
+    async with sweeping(store) as cluster:
+        if writer == "call":
+            await cluster.actor(Order, "o").ship("new")
+        else:
+            put = repair.Repair("put", '{"address": "new"}')
+            await repair.apply(store, "Order/o", put, ActorDefinition(Order), None)
+        await anyio.sleep(25 * HOUR)
+    assert store.document("Order/o")["state"] == {"address": "new"}
+    assert not has_secret(store)
+
+
+@pytest.mark.parametrize("change", [{}, {"state": {"address": "other"}}, {"slots": NEWER}])
+async def test_sweep_between_a_read_and_a_save_costs_no_second_run_but_any_other_write_does(change, caplog):
+    async def sweep_first(writes):
+        await sweeper.sweep(store, lambda: LATER)
+        store.put("Order/o", store.document("Order/o") | change, fence=7)
+        return store.apply(writes)
+
+    store = store_with(o=REUSED)
+    async with sweeping(store) as cluster:
+        await cluster.actor(Order, "o").ship("first")
+        await anyio.sleep(1)
+        store.script = [sweep_first]
+        await cluster.actor(Order, "o").ship("second")
+    assert ("another writer has changed it" in caplog.text) == bool(change)
+    assert store.document("Order/o")["state"] == {"address": "second"}
+
+
+async def test_copies_go_from_the_archive_of_an_actor_that_has_dropped_its_receipts():
+    store = store_with(o=SWEPT | {"state": {}, "deleted": THEN})
+    store.put(archive_of("Order/o"), {"format": 1, "actor": "Order/o", "keys": KEYS, "slots": NEWER})
+    await sweep(store)
+    assert store.document(archive_of("Order/o")) == {"format": 1, "actor": "Order/o", "slots": NEWER}
+    assert len(store.commits) == 1
+
+
+async def test_record_that_needs_its_archive_keeps_the_other_receipts():
+    kept = {f"key-{number}": [THEN + 1, "digest", json.dumps("x" * 10_000), None] for number in range(10)}
+    name = archive_of("Order/o")
+    store = store_with(o=REUSED | {"format": 2, "state": {"address": "x" * 500_000}, "keys": KEYS | {"receipts": {}}})
+    store.put(name, {"format": 1, "actor": "Order/o", "keys": KEYS | {"receipts": KEYS["receipts"] | kept}})
+    await sweep(store)
+    assert not has_secret(store)
+    assert with_archive(store.document("Order/o"), store.records[name])["keys"]["receipts"] == kept
+    assert all(sum(len(write.data) for write in writes) <= MAX_COMMIT_BYTES for writes in store.commits)
+
+
 async def test_actor_that_stays_active_does_not_notice_the_sweep():
     store = ScriptedStore()
     async with sweeping(store) as cluster:
@@ -129,12 +223,13 @@ async def test_delayed_attempts_are_rejected_after_the_sweep_and_new_calls_are_n
         assert swept.earlier_outcome(new, None, LATER) is None
 
 
-async def test_only_expired_receipts_of_records_without_state_go():
-    newer = {"forgotten": 0, "receipts": {"caller.0": [THEN + 1, 1, "null", None]}}
+async def test_only_expired_receipts_of_deleted_state_go():
     kept = {
         "alive": TOMBSTONE | {"state": {"address": SECRET}},
         "edited": {"state": {}, "format": 1, "schema": 1, "keys": KEYS},
-        "recent": TOMBSTONE | {"slots": newer},
+        "recent": SWEPT | {"slots": NEWER},
+        "deleted-earlier": REUSED | {"deleted": THEN - 1},
+        "own-field": TOMBSTONE | {"state": {"deleted": THEN}},
         "damaged": b'{"format":1,"state":nu',
         "odd": TOMBSTONE | {"keys": 5},
         "future": TOMBSTONE | {"format": 3},
