@@ -274,6 +274,21 @@ async def test_2pc_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsy
 
 
 @slow
+async def test_removed_node_that_keeps_running_is_no_successor_and_its_old_states_are_not_restored(tmp_path):
+    async with running(tmp_path) as nodes:
+        await nodes.ready("abc")
+        await nodes.fill("a")
+        assert await nodes.cli("members remove @ c", "a") == 0
+        assert await nodes.cli("members remove @ a", "a") == 0
+        await nodes.fill("b")
+        assert await nodes.cli("backup @ saved", "b") == 0
+        await nodes.stop()
+        assert await nodes.cli(f"snapshot restore saved --config '{nodes.configure('d', 'd')}'") == 0
+        await nodes.ready("d")
+        assert await nodes.balances("d") == [INITIAL + 10] * len(PURSES)
+
+
+@slow
 @pytest.mark.parametrize("command", ["members remove @ b", "backup @ saved"])
 async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node_keeps_serving(
     tmp_path, monkeypatch, capsys, command

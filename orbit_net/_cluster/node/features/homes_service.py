@@ -93,13 +93,23 @@ class HomesService(HomesServiceBase):
         """Return this node's view."""
         self._operators.check(changes=False)
         homes, has_raft = self._homes, self._parts.config.has_raft
+        problem = homes.problem or homes.moving or self._retirement()  # `members remove` then chooses another successor
         return GetHomesResponse(
             view=view_to_proto(homes.core.view),
             addresses={str(node): address for node, address in homes.addresses.items()},
             transactional=homes.transactional,
             raft=has_raft,
             keyspace=has_raft and self._parts.state_machine is None,
-            problem=(homes.problem or homes.moving or "") if homes.transactional else "",
+            problem=problem if homes.transactional else "",
+        )
+
+    def _retirement(self) -> str:
+        """Return why this node takes no shard after it has handed its own over; empty if it has not."""
+        if not self._homes.core.retired:
+            return ""
+        return (
+            f"node {self._homes.node_id.key} was removed from the cluster earlier: "
+            "to reuse it, start it with an empty node.data folder"
         )
 
     async def _check_verified(self) -> None:
@@ -233,10 +243,7 @@ class HomesService(HomesServiceBase):
                 f"cannot move transactional state to {name}: it is moving its own to {core.record.target.key}"
             )
         if core.retired:
-            raise TransactionRefused(
-                f"node {name} was removed from the cluster earlier: "
-                "to reuse it, start it with an empty node.data folder"
-            )
+            raise TransactionRefused(self._retirement())
         present = (await homes.custody.export()).states
         # After an interrupted attempt the log has some of these states already, and they passed this check then.
         theirs = frozenset() if core.record.source == source else shards
