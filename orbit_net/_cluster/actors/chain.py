@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import anyio
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.directory.incarnation import key_of_claim
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import MAX_CALLERS
@@ -149,7 +150,10 @@ class CurrentInvocation:
 
     @property
     def lost(self) -> bool:
-        """Whether this node has lost its cluster membership lease, so that another node may run the same actor."""
+        """Whether this node has lost its lease or the actor's directory key, so that another node may run the actor."""
+        key = key_of_claim(self._claim)
+        if key is not None and key.is_lost:
+            return True
         return self._claim is not None and self._claim.incarnation.is_over(anyio.current_time())
 
     def __repr__(self) -> str:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
+from typing import TYPE_CHECKING
 
 from orbit_net._base.public import set_module
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 
 @set_module("orbit_net.directory")
@@ -53,3 +57,28 @@ class ActorClaim:
 
     incarnation: Incarnation
     fence: int
+
+
+@dataclass(eq=False, slots=True)
+class HeldKey:
+    """The directory key, written at ``revision`` under ``lease``, that assigns an actor to this node.
+
+    It ``is_lost`` once a third party has deleted or replaced it. ``on_lost`` is called then, and must not block.
+    """
+
+    revision: int
+    lease: int
+    is_lost: bool = False
+    on_lost: Callable[[], object] | None = None
+
+
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
+class WatchedClaim(ActorClaim):
+    """A claim that also ends when its ``key`` is lost. It reaches the activation through any wrapper of a directory."""
+
+    key: HeldKey
+
+
+def key_of_claim(claim: ActorClaim | None) -> HeldKey | None:
+    """Return the key on which a claim depends, or None if its directory does not watch it."""
+    return claim.key if isinstance(claim, WatchedClaim) else None

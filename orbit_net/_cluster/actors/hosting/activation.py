@@ -24,6 +24,7 @@ from orbit_net._cluster.actors.hosting.mailbox import OVERLOADED, Mailbox
 from orbit_net._cluster.actors.hosting.runner import INTERRUPTED
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
+from orbit_net._cluster.directory.incarnation import key_of_claim
 from orbit_net._rpc.call_variables import adopt
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.errors import InvocationFailed
@@ -57,7 +58,7 @@ class Phase(Enum):
     """The lifecycle phases of an actor instance on its node.
 
     ALIVE accepts and runs invocations. CLOSING finishes the queued ones. LOST starts no more, because the node's
-    membership lease expired. GONE is fully deactivated.
+    membership lease expired or the actor's directory key is gone. GONE is fully deactivated.
     """
 
     ALIVE = "alive"
@@ -77,7 +78,8 @@ class Activation:
     turn whose caller has gone or timed out before it started is skipped. Turns and hooks start through the pacer.
 
     With a ``claim``, the actor is valid only while the node's lease is. The lease is checked before each turn. A result
-    produced after it expired is discarded, because the next activation may have started without it.
+    produced after it expired is discarded, because the next activation may have started without it. The loss of
+    the actor's directory key has the same effects.
 
     Each turn of a ``@reentrant`` method has a task of its own. Deactivation waits for them, and they count as queued.
 
@@ -95,6 +97,7 @@ class Activation:
         "_current",
         "_group",
         "_interleaved",
+        "_key",
         "_life",
         "_reported",
         "_runner",
@@ -126,6 +129,7 @@ class Activation:
         self.reference = reference
         self.actor_type = actor_type
         self.claim = claim
+        self._key = key_of_claim(claim)
         self.phase = Phase.ALIVE
         self.quiet_since: float | None = None
         self.is_moving = False
@@ -257,8 +261,11 @@ class Activation:
     # --- the lifecycle ---------------------------------------------------------------------------
 
     def is_lost(self) -> bool:
-        """Return whether the node's lease has expired; if so, fail all queued turns."""
-        if self.claim is None or not self.claim.incarnation.is_over(self.clock()):
+        """Return whether the node's lease has expired or the actor's key is gone; if so, fail all queued turns."""
+        if self.claim is None:
+            return False
+        is_key_lost = self._key is not None and self._key.is_lost
+        if not (is_key_lost or self.claim.incarnation.is_over(self.clock())):
             return False
         if self.phase in (Phase.ALIVE, Phase.CLOSING):
             self.phase = Phase.LOST
@@ -274,6 +281,8 @@ class Activation:
         Raises only the errors that :func:`~orbit_net._base.aio.user_errors.reraise_fatal` passes on; they stop the
         node.
         """
+        if self._key is not None:
+            self._key.on_lost = self.is_lost
         try:
             with self._life:
                 if await self._activate():
@@ -292,6 +301,8 @@ class Activation:
             raise
         finally:
             self.phase = Phase.GONE
+            if self._key is not None:
+                self._key.on_lost = None
             self._runner.close()
             del self._runner, self._actor  # both refer to this object
             if self._reported:

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
-from contextlib import contextmanager
-from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -14,18 +11,19 @@ from anyio.lowlevel import checkpoint
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.etcd.batcher import Batcher
+from orbit_net._cluster.directory.etcd.claims import Claims
 from orbit_net._cluster.directory.etcd.client import first_pair, keys_of, revision_of
 from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate, decode_offset, raised_offset, refreshed_offset
 from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, pairs_of, place, read_claims, release
 from orbit_net._cluster.directory.etcd.session import DirectorySession
-from orbit_net._cluster.directory.incarnation import ActorClaim
+from orbit_net._cluster.directory.incarnation import WatchedClaim
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net.errors import AddressableNotFound, RpcError
 from orbit_net.proto.mvccpb import EventEventType, KeyValue
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.directory.etcd.client import EtcdClient
@@ -33,7 +31,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.directory.etcd.keys import Keys
     from orbit_net._cluster.directory.etcd.roster import Roster
     from orbit_net._cluster.directory.etcd.session import Snapshot
-    from orbit_net._cluster.directory.incarnation import Incarnation
+    from orbit_net._cluster.directory.incarnation import ActorClaim, Incarnation
     from orbit_net._cluster.directory.placement import Placement
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.proto.mvccpb import Event
@@ -77,12 +75,11 @@ class Ownership:
         self._placement = placement
         self._owners: BoundedDict[AddressableReference, tuple[NodeId, int]] = BoundedDict(max_cached)
         self._doubted: BoundedDict[AddressableReference, None] = BoundedDict(_MAX_DOUBTED)
-        self._claims: dict[AddressableReference, int] = {}
         self._releases: dict[AddressableReference, int] = {}  # releases whose outcome is unknown
-        self._being_claimed: Counter[AddressableReference] = Counter()
         self._level = 0  # the highest level of fencing tokens that was read
         self._offset_update: OffsetUpdate | None = None  # for the next placement to carry
         self._session = DirectorySession(client, keys.fence, tasks)
+        self.claims = Claims(self._session, keys, tasks)
         self._placing = Batcher(tasks, self._assign)
         self._finding = Batcher(tasks, self._find)
         self._claiming = Batcher(tasks, self._read_claims)
@@ -112,12 +109,16 @@ class Ownership:
         self._owners.clear()
 
     def see(self, event: Event, pair: KeyValue) -> None:
-        """Update the owner cache from a watch event."""
+        """Update the owner cache and this node's claims from a watch event."""
         self._session.advance(pair.mod_revision)
         reference = self._keys.reference(pair.key)
-        if reference is None or reference not in self._owners:
+        if reference is None:
             return
-        owner = decode_owner(pair.value) if event.type is EventEventType.PUT else None
+        is_put = event.type is EventEventType.PUT
+        self.claims.note_change(reference, pair.mod_revision, pair.lease if is_put else 0)
+        if reference not in self._owners:
+            return
+        owner = decode_owner(pair.value) if is_put else None
         if owner is None:
             del self._owners[reference]
         else:
@@ -262,7 +263,7 @@ class Ownership:
 
         Call this only while the actor is not active here.
         """
-        with self._claim_in_progress(reference):
+        with self.claims.attempt(reference):
             return await self._claim(reference, incarnation)
 
     async def claim_for_routing(
@@ -273,7 +274,7 @@ class Ownership:
         Such a read may miss a recent assignment. So if a lookup has named this node (``is_expected``), Raft confirms
         that there is no claim. Otherwise the caller's lookup follows, and finds that assignment.
         """
-        with self._claim_in_progress(reference):
+        with self.claims.attempt(reference):
             if reference in self._releases:
                 return await self._claim(reference, incarnation)
             seen = self._level
@@ -288,16 +289,6 @@ class Ownership:
             self._level = max(self._level, snapshot.offset + snapshot.revision)
             return self._hold(reference, incarnation, pair, snapshot.offset)
 
-    @contextmanager
-    def _claim_in_progress(self, reference: AddressableReference) -> Iterator[None]:
-        self._being_claimed[reference] += 1
-        try:
-            yield
-        finally:
-            self._being_claimed[reference] -= 1
-            if not self._being_claimed[reference]:
-                del self._being_claimed[reference]
-
     async def _claim(self, reference: AddressableReference, incarnation: Incarnation) -> ActorClaim | None:
         # A release whose response was lost may still be applied. It would then free the key of a running actor and
         # allow a second activation. So complete the release first; any key after that is a new one.
@@ -311,9 +302,9 @@ class Ownership:
 
     def _hold(
         self, reference: AddressableReference, incarnation: Incarnation, pair: KeyValue, offset: int
-    ) -> ActorClaim:
-        self._claims[reference] = pair.mod_revision
-        return ActorClaim(incarnation, offset + pair.mod_revision)
+    ) -> ActorClaim | None:
+        key = self.claims.hold(reference, pair.mod_revision, pair.lease)
+        return None if key is None else WatchedClaim(incarnation, offset + pair.mod_revision, key)
 
     async def _read_claims(self, actors: Sequence[bytes]) -> dict[bytes, tuple[KeyValue | None, int]]:
         """Return each actor's key and the offset of its fencing token, which is raised first if it is too low.
@@ -344,25 +335,26 @@ class Ownership:
 
         A backup lacks the end of the history, so it is enough to check the newest claim.
         """
-        held = [(revision, one) for one, revision in self._claims.items() if one not in self._releases]
+        held = self.claims.held
         if not held:
             return False
-        revision, reference = max(held, key=itemgetter(0))
+        reference, key = max(held.items(), key=lambda item: item[1].revision)
         pair = first_pair(await self._client.range(self._keys.actor(reference)))
-        still_held = self._claims.get(reference) == revision and reference not in self._releases
-        return still_held and (pair is None or pair.mod_revision != revision)
+        return held.get(reference) is key and (pair is None or pair.mod_revision != key.revision)
 
     async def release(self, reference: AddressableReference, incarnation: Incarnation) -> None:
         """Release an actor that this node owns."""
         self._owners.pop(reference, None)
-        if reference not in self._claims and await self.claim(reference, incarnation) is None:
+        is_known = reference in self.claims.held or reference in self._releases
+        if not is_known and await self.claim(reference, incarnation) is None:
             return
-        revision = self._releases[reference] = self._claims[reference]
+        if reference in self.claims.held:
+            self._releases[reference] = self.claims.held.pop(reference).revision
+        revision = self._releases[reference]
         actor = self._keys.actor(reference)
         await self._releasing.submit((actor, revision), len(actor))
-        for known in (self._claims, self._releases):
-            if known.get(reference) == revision:
-                del known[reference]
+        if self._releases.get(reference) == revision:
+            del self._releases[reference]
 
     async def release_unclaimed(self, incarnation: Incarnation) -> None:
         """Release the actors that are assigned to this incarnation, but that it does not run."""
@@ -370,7 +362,7 @@ class Ownership:
         for start in range(0, len(keys), _SWEEP_BATCH):
             actors = [key for key in keys[start : start + _SWEEP_BATCH] if key.startswith(self._keys.actors)]
             references = [reference for key in actors if (reference := self._keys.reference(key)) is not None]
-            unused = [(one, incarnation) for one in references if one not in self._claims or one in self._releases]
+            unused = [(one, incarnation) for one in references if one not in self.claims.held]
             await (gather(self._release_unclaimed, unused) if unused else checkpoint())
 
     async def _release_unclaimed(self, reference: AddressableReference, incarnation: Incarnation) -> None:
@@ -380,9 +372,8 @@ class Ownership:
             return
         # A call may arrive at any time. A claim that has started keeps the actor. One that starts later finds the
         # release, and completes it first. So there must be no checkpoint between this check and the release.
-        is_running = reference in self._claims and reference not in self._releases
-        if not is_running and reference not in self._being_claimed:
-            self._claims.setdefault(reference, pair.mod_revision)  # an unfinished release keeps its own revision
+        if reference not in self.claims.held and reference not in self.claims.attempts:
+            self._releases.setdefault(reference, pair.mod_revision)  # an unfinished release keeps its own revision
             await self.release(reference, incarnation)
 
     async def _delete(self, claims: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], None]:
@@ -392,6 +383,6 @@ class Ownership:
 
     def renounce(self) -> None:
         """Drop all claims, because their incarnation has ended."""
-        self._claims.clear()
+        self.claims.held.clear()
         self._releases.clear()
         self._session.reset()

@@ -232,6 +232,7 @@ class EtcdNodeResolver(Openable):
                     revision = await self._sync()
                     if self._membership is not None and await self._ownership.claims_are_lost():
                         self._membership.lost("the directory lacks its claims, as after a restore from a backup")
+                    self._ownership.claims.note_missed_events(revision)
                     break
                 except OrbitError as error:
                     text = "etcd watch ended and resync failed, retrying: %s"

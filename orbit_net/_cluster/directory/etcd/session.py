@@ -52,10 +52,8 @@ way.
 
 Two safeguards limit the harm of such a deletion:
 
-- If B's lease was revoked, B stops its actors as soon as it notices the loss of the lease. This safeguard does not
-  cover the deletion of the actor's key alone, which leaves the lease valid.
-- Whether B's lease was revoked or only the actor's key was deleted, B's fencing token is lower than the next owner's.
-  So a store can reject B's writes.
+- B stops the actor as soon as it notices the loss of its lease, or that of the actor's key (see :mod:`claims`).
+- B's fencing token is lower than the next owner's, so a store can reject B's writes until then.
 """
 
 from __future__ import annotations

@@ -30,9 +30,7 @@ LINEARIZABLE = "linearizable"
 
 BUGS = {
     # --- leases and their safe time
-    "an activation outlives its lease": Bug(
-        Activation, "is_lost", "if self.claim is None or", "if True or self.claim is None or"
-    ),
+    "an activation outlives its lease": Bug(Activation, "is_lost", "if self.claim is None:", "if True:"),
     "queued turns run before anything looks at the clock": Bug(
         Activation, "_run_turns", "(leased and self.is_lost())", "(leased and self.phase is Phase.LOST)", seed=4
     ),
