@@ -183,9 +183,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import anyio
 
-from orbit_net._cluster.actors.reply_to import LINK_FULL, LOST
+from orbit_net._cluster.actors.fault import INTERRUPTIONS, classify
 from orbit_net._cluster.model.message import DurableInvocation, new_invocation
-from orbit_net.model import Failure, InvocationFailure
+from orbit_net.model import Failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator
@@ -218,13 +218,6 @@ _ROUNDS: Final = 32
 forwarding. The trails of the first counts have expired by then."""
 
 _number_of: Final = attrgetter("number")
-
-
-def is_interruption(response: Content | None) -> bool:
-    """Return whether a response reports a fault of the path, after which the caller may send the invocation again."""
-    if isinstance(response, Failure):
-        return not response.full or response.description.startswith(LINK_FULL)
-    return isinstance(response, InvocationFailure) and response.platform == LOST
 
 
 # --- the caller --------------------------------------------------------------------------------------
@@ -387,6 +380,8 @@ class Place:
     line: Line | None = None
     number = 0
     attempts = 0
+    blocked = 0
+    """The attempts that have cost a node its lease by blocking its event loop."""
     sent_in: int | None = None
     """The line's epoch at which the invocation was sent, or None unless it is sent."""
     is_waiting = False
@@ -534,7 +529,7 @@ class Trail:
     def note_response(self, response: Content | None) -> None:
         """Record the end of a forwarded invocation. None means that its sender has abandoned it."""
         self.unanswered -= 1
-        if is_interruption(response):
+        if classify(response) in INTERRUPTIONS:
             self._trails.interrupt(self, response if isinstance(response, Failure) else _AFTER_LOSS)
         elif not self.unanswered and self.rejection is None:
             self._trails.discard(self)

@@ -24,7 +24,8 @@ class Received:
     """An unanswered request of a session.
 
     ``lease`` is this node's lease as the peer knows it. ``client`` is the host of the calling client, or None for a
-    node. ``size`` bytes are charged to ``allowance`` while ``keeper`` holds the request.
+    node. ``size`` bytes are charged to ``allowance`` while ``keeper`` holds the request. ``is_relayed`` is whether
+    it was forwarded to another node.
     """
 
     __slots__ = (
@@ -34,6 +35,7 @@ class Received:
         "attempts",
         "call_variables",
         "client",
+        "is_relayed",
         "keeper",
         "lease",
         "message_id",
@@ -45,7 +47,7 @@ class Received:
 
     def __init__(self, session: Session, message_id: int, attempts: int) -> None:
         self.session = session
-        self._answered = self._withdrawn = False
+        self._answered = self._withdrawn = self.is_relayed = False
         self.message_id = message_id
         self.source: NodeId | None = None
         self.attempts = attempts
@@ -78,8 +80,9 @@ class Received:
         if self._answered:
             return False
         self._answered = self._withdrawn = True
-        # Release a client's request now, since it may have no deadline. Requests from nodes expire by themselves.
-        if self.client is not None and self.keeper is not None:
+        # Release a client's request now, since it may have no deadline. A node's request is skipped when its turn
+        # comes, but the host of a forwarded one has to be notified for that.
+        if (self.client is not None or self.is_relayed) and self.keeper is not None:
             self.keeper.let_go()
         return True
 

@@ -41,10 +41,12 @@ from orbit_net.errors import (
     OrbitError,
     OrbitTimeout,
     Overloaded,
+    RpcError,
 )
 from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
 from orbit_net.net import Timers
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -350,6 +352,7 @@ class Link(Openable):
         self._open = False
         self._peer_stays = False
         self._reason = ""
+        self._rejection: Status | None = None
         self._relayed: Counter[str] = Counter()
         self._gate = LogRateLimiter.for_connections()
         self.connections = 0
@@ -465,6 +468,7 @@ class Link(Openable):
     async def _one_connection(self) -> tuple[OrbitError, bool]:
         """Run one connection, and return why it ended and whether the peer drained it."""
         end: tuple[OrbitError, bool] = ConnectError(f"no link to {self._name}"), False
+        self._rejection = None
         with anyio.CancelScope() as scope:
             try:
                 async with Channel(self.target, settings=self._channel_settings(), **self._options) as channel:
@@ -500,6 +504,8 @@ class Link(Openable):
         except ConnectError as error:
             return error, False
         except OrbitError as error:
+            if isinstance(error, RpcError):
+                self._rejection = error.status
             return ConnectError(f"no link to {self._name}: {error}"), False
 
     def _is_certain(self, server: Peer | None) -> bool:
@@ -707,6 +713,16 @@ class NodeLink(Link):
         if trail is not None:
             pending.on_end = trail.note_response
         self._forward(pending, lease)
+
+    @property
+    def needs_token(self) -> bool:
+        """Whether the peer has never accepted this link, and demands a token that nothing here could supply.
+
+        With any credentials, the next attempt may succeed, as during a rotation. So may one of a link that has worked
+        before, since a proxy may add the token.
+        """
+        has_credentials = self._options["interceptors"] or self.settings.channel.authenticate is not None
+        return self._rejection is Status.UNAUTHENTICATED and not (has_credentials or self.connections)
 
     def retire_failed(self) -> None:
         """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.actors.actor_type import in_order, unwrapped
 from orbit_net._cluster.actors.failure import refusal
-from orbit_net._cluster.actors.links.call_order import is_interruption
+from orbit_net._cluster.actors.fault import INTERRUPTIONS, Fault, classify
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.links.wire_message import WireMessage, opened
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM, TIMED_OUT
@@ -136,7 +136,7 @@ class AwaitedInvocation(PendingInvocation):
     If it may be retried, it returns to its ``place`` immediately: a new invocation can be made before its task runs.
     """
 
-    __slots__ = ("caller", "content", "error", "event", "place", "reached", "source", "timer")
+    __slots__ = ("caller", "content", "error", "event", "fault", "place", "reached", "source", "timer")
 
     timer: Timer
 
@@ -146,6 +146,7 @@ class AwaitedInvocation(PendingInvocation):
         self.place: Place | None = None
         self.caller: WaitChain | None = None
         self.content: Content | None = None
+        self.fault: Fault | None = None
         self.source: NodeId | None = None
         self.error: OrbitError | None = None
         self.reached = True
@@ -165,8 +166,10 @@ class AwaitedInvocation(PendingInvocation):
         # The response and the timeout can arrive in the same loop iteration; the first one wins.
         if not self.over:
             self.content, self.source = content, source
-            if type(content) is not InvocationValue and is_interruption(content):
-                self._return_to_place()
+            if type(content) is not InvocationValue:
+                self.fault = classify(content, source)
+                if self.fault in INTERRUPTIONS:
+                    self._return_to_place()
             self._end()
 
     def undelivered(self, reason: OrbitError) -> None:
@@ -203,10 +206,11 @@ class AwaitedInvocation(PendingInvocation):
 class LocalInvocation(AwaitedInvocation):
     """A request for an actor of this node. No link carries it, so it has no message and no size.
 
-    ``has_returned`` records that it would have returned to its place, if it has none yet.
+    ``has_returned`` records that it would have returned to its place, if it has none yet. ``relay`` is the request
+    that forwards it, if its actor turns out to be on another node.
     """
 
-    __slots__ = ("call_variables", "has_returned", "invocation", "route")
+    __slots__ = ("call_variables", "has_returned", "invocation", "relay", "route")
 
     call_variables: CallVariables
 
@@ -218,7 +222,8 @@ class LocalInvocation(AwaitedInvocation):
         self.event = event
         self.until = until
         self.caller = caller
-        self.place = self.content = self.source = self.error = None
+        self.place = self.content = self.fault = self.source = self.error = None
+        self.relay: RelayedInvocation | None = None
         self.over = self.repeated = self.has_returned = False
         self.reached = True
 
@@ -245,6 +250,9 @@ class RelayedInvocation(PendingInvocation):
         if isinstance(reply_to, Received):
             self.client = reply_to.client
             reply_to.keeper = self
+            reply_to.is_relayed = True
+        elif isinstance(reply_to, LocalInvocation):
+            reply_to.relay = self
         self.timer: Timer | None = None
         self.on_end: Callable[[Content | None], None] | None = None
 
@@ -282,4 +290,6 @@ class RelayedInvocation(PendingInvocation):
             self._forget(self)
             if self.on_end is not None:
                 self.on_end(content)
+            if isinstance(self._reply_to, LocalInvocation):
+                self._reply_to.relay = None  # break the reference cycle
             self._reply_to.answer(content, source)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -127,7 +128,8 @@ class OwnerSearch:
 class InvocationRouter:
     """Passes invocations to the local ``actors`` or forwards them over ``links``, according to ``directory``.
 
-    ``status`` is the node's status. ``timeout`` limits each lookup and each forwarded call, in seconds.
+    ``status`` is the node's status. ``timeout`` limits each lookup, and each forwarded call whose sender has not
+    specified a timeout, in seconds.
     """
 
     def __init__(
@@ -430,10 +432,14 @@ class InvocationRouter:
     ) -> None:
         """Forward an invocation to the first node of ``target``, and relay its response. Never blocks."""
         node = target.targets[0] if isinstance(target, RoutedUnicast) else target.target
-        until = min(anyio.current_time() + self._timeout, reply_to.until)
+        until = reply_to.until
+        if until == inf and not isinstance(reply_to, AwaitedInvocation):  # a local caller may choose to have no limit
+            until = anyio.current_time() + self._timeout
         forwarding = Forwarding(invocation, reply_to, until, target, attempts, lease, trail)
+        if not reply_to.wanted:  # cancelled during a lookup or a deactivation
+            forwarding.drop()
         # Queue behind those that wait for the link, even if a local caller has opened it meanwhile.
-        if self._unlinked and node in self._unlinked:
+        elif self._unlinked and node in self._unlinked:
             self._unlinked[node].append(forwarding)
         elif (link := self._links.get(node)) is not None:
             link.forward(forwarding)

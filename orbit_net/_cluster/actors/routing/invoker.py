@@ -17,21 +17,17 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.actors.actor_stats import emit_retry
 from orbit_net._cluster.actors.chain import calling, chain_of, comes_back
 from orbit_net._cluster.actors.failure import error_of
-from orbit_net._cluster.actors.links.call_order import Line, Place, PlacedInvocation, is_interruption
+from orbit_net._cluster.actors.fault import INTERRUPTIONS, Fault
+from orbit_net._cluster.actors.links.call_order import Line, Place, PlacedInvocation
 from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation, LocalInvocation, oversize
 from orbit_net._cluster.actors.reply_to import (
     ABORTED,
-    BLOCKED,
     CONFLICT,
     DEADLOCK,
-    LOST,
     PLATFORM,
     SAVE_FAILED,
     SAVE_IN_DOUBT,
-    SHED,
     STALE,
-    TIMED_OUT,
-    UNDRAINED,
 )
 from orbit_net._cluster.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._rpc.call_variables import capture, handled_call
@@ -63,7 +59,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.routing.deadlock import DeadlockDetector
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
-    from orbit_net.model import AddressableReference, Content, Invocation, NodeId, Target
+    from orbit_net.model import AddressableReference, Invocation, NodeId, Target
 
 
 _MAX_CALLEES: Final = 1_024
@@ -112,6 +108,8 @@ class Invoker:
         self._running = False
         self._backing_off: dict[anyio.Event, None] = {}
         """One event per caller: leaving a shared asyncio event takes time proportional to its waiters."""
+        self._lookups: dict[anyio.CancelScope, None] = {}
+        """The directory lookups in the callers' own tasks, which closing the node's tasks would not end."""
         self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
         self._lines: dict[Hashable, Line] = {}
         self._alone: dict[AddressableReference, LocalInvocation] = {}
@@ -126,7 +124,10 @@ class Invoker:
         self._running = False
         for wakeup in self._backing_off:
             wakeup.set()
+        for lookup in self._lookups:
+            lookup.cancel()
         for line in self._lines.values():
+            line.shorten_backoffs(self._links.timers.now(), 0.0)
             for place in line.waiting:
                 place.wake()
 
@@ -243,7 +244,7 @@ class Invoker:
         now: float,
     ) -> str:
         """Make attempts until one is final. If ``place`` has a pending one, that is the first, and has ended."""
-        attempts, lost_nodes, blocked, may_have_run = 0, 0, 0, False
+        attempts, lost_nodes, may_have_run = 0, 0, False
         refused_in = 0.0  # seconds that the last overload rejection took
         last: OrbitError | None = None
         outcome: str | OrbitError | None
@@ -287,11 +288,11 @@ class Invoker:
                         return outcome
                     last = outcome
                     may_have_run = may_have_run or pending.may_have_run
-                    if str(last) == SHED:  # a retry would have even less time, and would follow later calls
+                    if pending.fault is Fault.SHED:  # a retry would have even less time, and would follow later calls
                         self._check(invocation, until, last, until, may_have_run=may_have_run)
-                    if (blocked := blocked + (str(last) == BLOCKED)) > 1:  # once may be a paused process
+                    if place.blocked > 1:  # once may be a paused process
                         raise last
-                    if isinstance(last, Overloaded) and not is_interruption(pending.content):
+                    if pending.fault is Fault.FULL:
                         place.leave()
                         place.enter(Line())
                 # It did not reach an actor, so the cached owner may be stale.
@@ -299,7 +300,9 @@ class Invoker:
                 refused_in = anyio.current_time() - asked if isinstance(last, Overloaded) else 0.0
                 attempts += 1
                 place.attempts += 1
-                await self._pause(place, invocation, attempts, until, last)
+                if observed.actors is not None:
+                    emit_retry(invocation, attempts, last)
+                await self._pause(place, self._retry_delay(attempts, pending), until)
                 now = anyio.current_time()
         finally:
             last = outcome = None  # break the reference cycle through the error's traceback
@@ -336,13 +339,9 @@ class Invoker:
         method = invocation.method
         return method in _OF_THE_RUNTIME or (invocation.reference.addressable_type, method) in self.reentrant
 
-    async def _pause(
-        self, place: Place, invocation: Invocation, attempts: int, until: float, reason: OrbitError
-    ) -> None:
+    async def _pause(self, place: Place, seconds: float, until: float) -> None:
         """Back off before a retry, at most until the deadline."""
-        if observed.actors is not None:
-            emit_retry(invocation, attempts, reason)
-        delay = min(self._retry_delay(attempts, reason), until - anyio.current_time())
+        delay = min(seconds, until - anyio.current_time())
         wakeup = anyio.Event()
         if not self._running:
             wakeup.set()
@@ -353,7 +352,8 @@ class Invoker:
         finally:
             del self._backing_off[wakeup]
 
-    def _retry_delay(self, attempts: int, reason: OrbitError) -> float:
+    def _retry_delay(self, attempts: int, last: AwaitedInvocation | None) -> float:
+        """Return the backoff after the attempt ``last``, which is None if its lookup has failed."""
         return self.settings.backoff.delay(attempts, self._random)
 
     def _check(
@@ -426,11 +426,13 @@ class Invoker:
                 pending.content = InvocationFailure(reason, PLATFORM)
         elif pending.error is not None:
             self._note_error(place.route, pending.error)
-        elif place.route[1] is not None and is_interruption(value):
-            line.note_rejection(pending.message.attempts, self._links.timers)
-            self._note_rejection(place.route, value)
-            if isinstance(value, Failure) and value.description.endswith(UNDRAINED):
-                line.release()
+        elif pending.fault in INTERRUPTIONS:
+            place.blocked += pending.fault is Fault.BLOCKED
+            if place.route[1] is not None:
+                line.note_rejection(pending.message.attempts, self._links.timers)
+                self._note_rejection(place.route, pending)
+                if pending.fault is Fault.HOP_FAILED:
+                    line.release()
 
     async def _send_in_order(
         self,
@@ -524,6 +526,9 @@ class Invoker:
         del self._local_pending[pending]
         pending.over = True
         self._links.timers.cancel(pending.timer)
+        if isinstance(pending, LocalInvocation) and pending.relay is not None:
+            pending.relay.let_go()
+            pending.relay = None
 
     # --- routes ----------------------------------------------------------------------------------
 
@@ -570,14 +575,23 @@ class Invoker:
         return True
 
     def _note_error(self, route: Route, error: OrbitError) -> None:
-        """Record that an attempt got no response. A node leaves that to its directory."""
+        """Record that an attempt got no response, or raise a final error. A node leaves that to its directory."""
 
-    def _note_rejection(self, route: Route, response: Content | None) -> None:
+    def _note_rejection(self, route: Route, rejected: AwaitedInvocation) -> None:
         """Record that the next node could not deliver an attempt. A node leaves that to its directory."""
 
     async def _in_time(self, until: float, ask: Callable[[Any], Awaitable[Any]], about: object) -> Any:
-        with anyio.CancelScope(deadline=until):
-            return await ask(about)
+        """Run a lookup, which ends at the deadline or when the node stops."""
+        with anyio.CancelScope(deadline=until) as lookup:
+            self._lookups[lookup] = None
+            try:
+                answer = await ask(about)
+            finally:
+                del self._lookups[lookup]
+            if self._running:
+                return answer
+        if not self._running:
+            raise ConnectionLost("the node has stopped")
         raise OrbitTimeout(f"the actor directory lookup of {about} timed out")
 
 
@@ -612,10 +626,10 @@ def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: 
     if isinstance(content, InvocationValue):
         return content.value
     if isinstance(content, InvocationFailure):
-        if content.platform not in (LOST, TIMED_OUT):
+        if pending.fault is None:
             raise _failed(invocation, content)
         error: OrbitError = ConnectionLost(content.description)
-        if content.platform == TIMED_OUT:
+        if pending.fault is Fault.TIMED_OUT:
             error = OrbitTimeout(content.description)
     elif isinstance(content, Failure):
         return Overloaded(content.description) if content.full else ConnectionLost(content.description)

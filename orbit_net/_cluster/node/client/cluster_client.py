@@ -13,14 +13,14 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
 from orbit_net._cluster.actors.actor_type import name_of
+from orbit_net._cluster.actors.fault import Fault
 from orbit_net._cluster.actors.links.link import NodeLink
 from orbit_net._cluster.actors.node import ActorNode
-from orbit_net._cluster.actors.reply_to import NOT_JOINED
 from orbit_net._cluster.actors.routing.invoker import Invoker
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.state.listing import KeyIterator
 from orbit_net.errors import ConfigurationError, OrbitError, OrbitTimeout, RpcError
-from orbit_net.model import Failure, NodeId
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import ListActorsRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
@@ -32,11 +32,12 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.links.call_order import Line, Route
+    from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
     from orbit_net._cluster.actors.reference import ActorRef
     from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import AddressableReference, Content, Int32Key, Key
+    from orbit_net.model import AddressableReference, Int32Key, Key
     from orbit_net.security import ClusterSecurity
 
 Actor = TypeVar("Actor")
@@ -149,18 +150,22 @@ class _GatewayInvoker(Invoker):
         if isinstance(error, OrbitTimeout):
             self._silent.setdefault(link, anyio.current_time())
             self._check_now[link].set()
+        elif all(gateway.needs_token for gateway in self._gateways):
+            remedy = "pass connect(..., interceptors=[BearerToken(token)])"
+            raise RpcError(Status.UNAUTHENTICATED, f"{error}; {remedy}") from error
 
-    def _note_rejection(self, route: Route, response: Content | None) -> None:
+    def _note_rejection(self, route: Route, rejected: AwaitedInvocation) -> None:
         _, link = route
-        if link is None or link not in self._responding or not isinstance(response, Failure):
-            return
+        assert link is not None
         # The rejection may also come from a node to which this one has forwarded the invocation.
-        if response.description.startswith(f"{self._responding[link]}{NOT_JOINED}"):
+        if rejected.fault is Fault.NOT_JOINED and rejected.source == self._responding.get(link):
             self._not_joined[link] = anyio.current_time() + _AVOIDED
 
-    def _retry_delay(self, attempts: int, reason: OrbitError) -> float:
-        delay = super()._retry_delay(attempts, reason)
-        return min(delay, _JOIN_POLL) if NOT_JOINED in str(reason) else delay
+    def _retry_delay(self, attempts: int, last: AwaitedInvocation | None) -> float:
+        delay = super()._retry_delay(attempts, last)
+        if last is not None and last.fault in (Fault.NOT_JOINED, Fault.HOP_NOT_JOINED):
+            return min(delay, _JOIN_POLL)
+        return delay
 
 
 class _ClientNode(ActorNode):
@@ -283,6 +288,9 @@ def connect(
     One reachable node is enough to reach every actor. Listing all of them saves a hop, and lets the client use
     another node when one fails. Invocations that were already sent to the failed node may still fail or time out.
     A node that has not joined the cluster rejects an invocation without executing it, and the client tries another.
+
+    If all nodes demand a token and the client has no credentials, invocations raise :class:`RpcError` with
+    UNAUTHENTICATED. A rejected token is retried until the timeout, because it may be in rotation.
 
     Args:
         targets: The addresses of nodes, as a list or separated by commas.
