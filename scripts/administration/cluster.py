@@ -9,8 +9,9 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import chdir, contextmanager, redirect_stderr, redirect_stdout
+from itertools import cycle
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any, Final, Self
@@ -18,14 +19,15 @@ from typing import Any, Final, Self
 import anyio
 from clusters.processes import Processes
 
+from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._tools.cli.actors import invoke
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net.cli import main
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
-from orbit_net.model import AddressableReference, Invocation, key_of
-from orbit_net.proto.etcdserverpb import PutRequest, RangeRequest
-from orbit_net.proto.etcdserverpb.services import KvStub
+from orbit_net.model import AddressableReference, Invocation, NodeId, key_of
+from orbit_net.proto.etcdserverpb import MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest
+from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub, MaintenanceStub
 from orbit_net.proto.orbit.node import GetReportRequest, GetReportResponse
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 
@@ -80,6 +82,8 @@ class Cluster:
         self.net = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
         self._application = application
         self._lease = lease
+        self._hosts = {name: number for number, name in enumerate(ascii_lowercase, 1)}
+        self._spare_hosts = cycle(range(len(ascii_lowercase) + 1, 255))
         self._processes = Processes()
         shutil.copy(Path(__file__).with_name("app.py"), folder)
 
@@ -90,7 +94,11 @@ class Cluster:
         self._processes.kill_all()
 
     def address(self, name: str) -> str:
-        return f"{self.net}.{ascii_lowercase.index(name) + 1}:{PORT}"
+        return f"{self.net}.{self._hosts[name]}:{PORT}"
+
+    def move(self, name: str) -> None:
+        """Give a stopped node another address, for the files and commands that follow."""
+        self._hosts[name] = next(host for host in self._spare_hosts if host not in self._hosts.values())
 
     @property
     def running(self) -> list[str]:
@@ -189,6 +197,32 @@ class Cluster:
     async def run_process(self, command: str) -> bool:
         """Run ``orbit-net`` as a process, which cancellation kills; return whether it succeeded."""
         return not (await anyio.run_process([*_CLI, *shlex.split(command)], cwd=self.folder, check=False)).returncode
+
+    async def update_member(self, name: str) -> None:
+        """Give Raft a member's new address, as ``etcdctl member update`` does."""
+        request = MemberUpdateRequest(id=number_of(NodeId(name)), peer_ur_ls=[f"http://{self.address(name)}"])
+        await self._insist(self.running[0], lambda channel: ClusterStub(channel).member_update(request, timeout=_CALL))
+
+    async def lead(self, name: str) -> None:
+        """Make a voter the leader, and wait until each node can write through it."""
+        move, put = MoveLeaderRequest(target_id=number_of(NodeId(name))), PutRequest(key=b"leader")
+        await self._insist(name, lambda channel: MaintenanceStub(channel).move_leader(move, timeout=_CALL))
+        for other in self.running:
+            await self._insist(other, lambda channel: KvStub(channel).put(put, timeout=_CALL))
+
+    async def _insist(self, name: str, call: Callable[[Channel], Awaitable[object]]) -> None:
+        """Repeat a call to a node until it succeeds. A busy machine may cause an election at any time."""
+        deadline = anyio.current_time() + PATIENCE
+        while True:
+            try:
+                async with Channel(self.address(name)) as channel:
+                    await call(channel)
+            except RpcError:
+                if anyio.current_time() > deadline:
+                    raise
+                await anyio.sleep(POLL)
+            else:
+                return
 
     def _any_address(self) -> str:
         return self.address(random.choice(self.running or ["a"]))

@@ -46,7 +46,9 @@ class Operator:
         deadline, procedures = anyio.current_time() + seconds, []
         while anyio.current_time() < deadline:
             if not procedures:
-                procedures = [self.crash, self.back_up, self.lose_disk]
+                procedures = [self.crash, self.back_up, self.lose_disk, self.move]
+                if self._raft:
+                    procedures.append(self.replace_under_its_name)
                 if len(self._unused) >= _NAMES_NEEDED:
                     procedures += [self.resize, self.replace, self.restore, *[self.lose_majority] * self._raft]
                 self._random.shuffle(procedures)
@@ -54,6 +56,9 @@ class Operator:
             print(f"{procedure.__name__} with {', '.join(self._members)}", flush=True)
             await procedure()
             await self._cluster.wait_healthy(self._members)
+            if self._raft:
+                for name in self._random.sample(self._members, len(self._members)):
+                    await self._cluster.lead(name)
             await self._ledger.verify()
             await self._ledger.wait_for_progress(3)
             self.done[procedure.__name__] += 1
@@ -133,8 +138,26 @@ class Operator:
         old = self._random.choice(self._members)
         await self.remove(old, to=await self.add())
 
-    async def add(self) -> str:
-        [name] = self._new_names(1)
+    async def move(self) -> None:
+        cluster, name = self._cluster, self._random.choice(self._members)
+        stopped = [name] if self._raft else self._members
+        await cluster.stop(stopped)
+        cluster.move(name)
+        cluster.configure(self._members, self._members)
+        if self._raft:
+            await cluster.update_member(name)
+        cluster.start(stopped)
+
+    async def replace_under_its_name(self) -> None:
+        name = self._random.choice(self._members)
+        await self.remove(name)
+        self._cluster.wipe([name])
+        self._cluster.move(name)
+        await self.add(name)
+
+    async def add(self, name: str | None = None) -> str:
+        if name is None:
+            [name] = self._new_names(1)
         cluster, at = self._cluster, self._at()
         cluster.configure([name], [*self._members, name], joins=True)
         cluster.start([name])

@@ -1,6 +1,7 @@
 """Each procedure of the runbook and of two-phase commit, run by the pages' commands against processes under load."""
 
 import json
+import os
 import re
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -19,7 +20,7 @@ from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.transactions import Prepare, TransactionId, TransactionOperation
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark.timeout(600)]
 
 PAGES = Path(__file__).parents[2] / "docs" / "operations"
 SECTIONS = {
@@ -27,6 +28,9 @@ SECTIONS = {
     for page in ("runbook.md", "two-phase-commit.md")
     for section in (PAGES / page).read_text("utf-8").split("\n## ")[1:]
 }
+READ_ONLY = {"Check the cluster", "Where state is stored", "Before deleting a data folder", "Back up"}
+RESTARTS_ALWAYS = bool(os.environ.get("TEST_ORBIT_NET_RESTARTS"))
+"""Whether all nodes restart after each procedure, and not only after the last one on a cluster."""
 
 
 @pytest.fixture
@@ -45,14 +49,25 @@ class Operator:
 
     @asynccontextmanager
     async def section(self, *titles):
-        """Check that the block runs all commands of some sections, and that nothing is lost afterwards."""
+        """Check that the block runs all commands of some sections, that each voter can lead, and nothing is lost."""
         self._commands = [command for title in titles for command in SECTIONS[title]]
         yield
         assert self._commands == []
         await self.cluster.wait_healthy(self.cluster.running)
+        if not READ_ONLY.issuperset(titles):
+            for name in self.cluster.running:
+                await self.cluster.lead(name)
+            if RESTARTS_ALWAYS:
+                await self.restart_each()
         if self.ledger is not None:
             await self.ledger.verify()
             await self.ledger.wait_for_progress(3)
+
+    async def restart_each(self):
+        for name in self.cluster.running:
+            await self.cluster.stop(name)
+            self.cluster.start(name)
+            await self.cluster.wait_healthy(self.cluster.running)
 
     async def next(self):
         command = self._commands.pop(0).replace("10.0.0.", f"{self.cluster.net}.")
@@ -92,7 +107,10 @@ async def operating(folder):
         ledger = Ledger(cluster, keys=True)
         async with ledger.load(2):
             await ledger.wait_for_progress(20)
-            yield Operator(cluster, ledger)
+            operator = Operator(cluster, ledger)
+            yield operator
+            await operator.restart_each()
+            await ledger.wait_for_progress(3)
         await ledger.verify()
 
 
@@ -111,7 +129,20 @@ async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_p
             await cluster.wait("a")
             await operator.next()
 
+        async with operator.section("Change a node's address"):
+            await cluster.stop("b")
+            cluster.move("b")
+            cluster.configure("abc", "abc")
+            await operator.next()
+            await cluster.update_member("b")
+            await operator.next()
+
         await operator.add_d("abcd")
+
+        async with operator.section("Replace a node", "Undo a removal"):
+            await operator.next()
+            await cluster.wait("c", lambda report: "members add" in str(report.not_ready))
+            await operator.next()
 
         async with operator.section("Replace a node"):
             await operator.next()
