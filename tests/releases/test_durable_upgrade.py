@@ -22,6 +22,8 @@ from support.upgrade_app import TEXT, ZONE, Account, Charge, Refund
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
 
 NEW = orbit_net.__version__
+PREVIOUS = list(COMMITS)[-1]
+"""The release to which all nodes are also rolled back afterwards."""
 PAYERS = [f"payer é{number}" for number in range(8)]
 PAYEES = [f"payee 中{number}" for number in range(8)]
 CALLERS = 4
@@ -115,7 +117,8 @@ class Ledger:
         for name, book in books.items():
             assert comparable(book.entries) == comparable(self._entries[name])
             assert book.changed.isoformat() == "2026-07-01T12:00:00+02:00"
-            assert (book.versions[0], book.versions[-1]) == (old, NEW)
+            assert (book.versions[0], book.versions[-1]) == (old, old if old == PREVIOUS else NEW)
+            assert NEW in book.versions
         for payer, position, number in self._results:
             assert books[payer].entries[position].number == number
         for payer, payee in zip(PAYERS, PAYEES, strict=True):
@@ -155,6 +158,13 @@ async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path, old):
                     if handover:
                         await ledger.wait_for_handover(*handover)
                     await settle()
+                if old == PREVIOUS:
+                    for name in "abc":
+                        await cluster.stop(name)
+                        cluster.start(name, release=release)
+                        await cluster.wait_healthy(name)
+                        await cluster.lead(name)
+                        await settle()
                 ledger.stopping = True
 
             assert all([await ledger.account(payer).unsubscribe() for payer in PAYERS])
