@@ -262,6 +262,7 @@ class ActorType:
         self._methods = _methods_of(actor_class, local)
         self.invocable = frozenset(self._methods)
         self.has_on_activate = hasattr(actor_class, "on_activate")
+        self.has_on_deactivate = hasattr(actor_class, "on_deactivate")
         self.reentrant = marks_of(actor_class).reentrant
         if not self._methods:
             raise ConfigurationError(f"the actor type {name!r} has no public async method")

@@ -8,16 +8,19 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._cluster.node.peer_probe import peer_statuses
+from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Readiness, Stage
+from orbit_net._cluster.node.running_calls import RunningCalls
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
+from orbit_net.proto.orbit.node import NodePhase
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._rpc.server.background import Job
+    from orbit_net.model import NodeId
     from orbit_net.server import Server
 
 
@@ -38,6 +41,8 @@ class Shutdown:
     Raft leadership and actors then move to other nodes, which needs the server and the directory. The node stays up for
     peers that are shutting down too, because their ``on_deactivate`` may need its Raft vote or its participants.
     Finally the open calls finish. A step that fails or times out is logged and skipped.
+
+    If no peer can take the actors, the application's calls use part of their time first (:mod:`.running_calls`).
     """
 
     def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
@@ -65,22 +70,43 @@ class Shutdown:
                     await self._step("notice", inf, lambda: anyio.sleep_until(noticed))
                 if self.jobs:
                     await self._step("jobs", self._server.settings.cleanup_timeout, self._end_jobs)
-                self._parts.actors.status = NodeStatus.DRAINING  # from now on, peers that shut down wait for this node
+                waited = await self._wait_for_handlers()
+                self._parts.actors.status = NodeStatus.DRAINING
                 for feature in self._parts.features:
                     for step in feature.drain_steps:
                         await self._step(*step)
-                end = anyio.current_time() + limits.actors + limits.calls
-                reserve = _LAST_CALLS * limits.calls
-
-                def left() -> float:
-                    return max(0.0, end - reserve - anyio.current_time())
-
-                if not await self._step("actors", limits.actors, self._parts.actors.drain):
-                    await self._step("slow actors", left(), lambda: self._evict(limits.calls / 2))
-                await self._step("peers", left(), self._wait_for_peers)
-                await self._step("calls", inf, lambda: self._server.drain(min(limits.calls, left() + reserve)))
+                await self._end_actors_and_calls(waited)
         finally:
             self._readiness.enter(Stage.GONE)
+
+    async def _wait_for_handlers(self) -> float:
+        """Let the handlers that depend on this node's actors finish, and return the seconds that this took."""
+        calls = RunningCalls(self._parts, self._server)
+        if not calls.may_use_actors():
+            return 0.0
+        limits = self._parts.config.drain
+        # This leaves the server its reserve, and slow methods at least half of drain.actors.
+        limit = min((1 - _LAST_CALLS) * limits.calls, (limits.actors + limits.calls) / 2)
+        started = anyio.current_time()
+        await self._step("handlers", inf, lambda: calls.wait(limit))
+        return min(anyio.current_time() - started, limit)
+
+    async def _end_actors_and_calls(self, waited: float) -> None:
+        """Run the last steps, of whose time the handlers have already used ``waited`` seconds."""
+        limits = self._parts.config.drain
+        for_calls = limits.calls - waited
+        for_methods = limits.actors + limits.calls / 2 - waited
+        for_actors = min(limits.actors, for_methods)
+        end = anyio.current_time() + limits.actors + for_calls
+        reserve = _LAST_CALLS * limits.calls
+
+        def left() -> float:
+            return max(0.0, end - reserve - anyio.current_time())
+
+        if not await self._step("actors", for_actors, self._parts.actors.drain):
+            await self._step("slow actors", left(), lambda: self._evict(for_methods - for_actors))
+        await self._step("peers", left(), self._wait_for_peers)
+        await self._step("calls", inf, lambda: self._server.drain(min(for_calls, left() + reserve)))
 
     def abort(self) -> None:
         """Abandon the remaining steps and cancel the open calls. Does not wait."""
@@ -127,12 +153,27 @@ class Shutdown:
         self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
         started, features = anyio.current_time(), self._parts.features
         while True:
-            statuses = await peer_statuses(self._parts)
+            statuses = await self._peer_statuses()
             # The signals of the peers that need this node may be on their way.
             early = anyio.current_time() < started + _SIGNAL_SKEW and any(one.is_needed(statuses) for one in features)
             if not early and NodeStatus.DRAINING not in statuses.values():
                 return
             await anyio.sleep(_POLL)
+
+    async def _peer_statuses(self) -> dict[NodeId, NodeStatus]:
+        """Return the peers' statuses. One that is still ACTIVE for its last handlers counts as DRAINING."""
+        statuses: dict[NodeId, NodeStatus] = {}
+
+        async def fetch_statuses() -> None:
+            statuses.update(await peer_statuses(self._parts))
+
+        async with anyio.create_task_group() as tasks:  # concurrently, so that a silent peer costs one timeout
+            tasks.start_soon(fetch_statuses)
+            reports = await peer_progress(self._parts)
+        for peer, report in reports.items():
+            if report.phase is NodePhase.DRAINING and statuses.get(peer) is NodeStatus.ACTIVE:
+                statuses[peer] = NodeStatus.DRAINING
+        return statuses
 
 
 async def drain_warnings(parts: NodeParts) -> list[str]:

@@ -202,6 +202,11 @@ class Standby(Feature):
             with anyio.CancelScope(shield=True):
                 await to_thread.run_sync(self._logs.close)
 
+    @property
+    def needs_server(self) -> bool:
+        """Whether transactions are in use."""
+        return self._built is not None
+
     def failure(self) -> OrbitError | None:
         """Return the feature's failure."""
         return self._active.failure()

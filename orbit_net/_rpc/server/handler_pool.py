@@ -23,11 +23,11 @@ _log: Final = logging.getLogger("orbit_net.server")
 class HandlerPool:
     """Runs each call in a task of its own, in a copy of the context in which the server was opened.
 
-    A task is never reused: a program may keep ``current_task()``, cancel it later, or key state by it. ``busy`` counts
+    A task is never reused: a program may keep ``current_task()``, cancel it later, or key state by it. ``calls`` has
     the calls that were submitted and have not been closed.
     """
 
-    __slots__ = ("_context", "_current_task", "_new_scope", "_pacer", "_tasks", "busy")
+    __slots__ = ("_context", "_current_task", "_new_scope", "_pacer", "_tasks", "calls")
 
     def __init__(self, tasks: TaskOwner) -> None:
         self._tasks = tasks
@@ -35,11 +35,16 @@ class HandlerPool:
         here = current_backend()
         self._new_scope, self._current_task = here.new_scope, here.current_task
         self._pacer = current_pacer()
-        self.busy = 0
+        self.calls: dict[ServerStream[Any, Any], None] = {}  # a set would cost two function calls for each
+
+    @property
+    def busy(self) -> int:
+        """The number of open calls."""
+        return len(self.calls)
 
     def submit(self, call: ServerStream[Any, Any]) -> None:
         """Run ``call`` soon. Does not block."""
-        self.busy += 1
+        self.calls[call] = None
         call._runner.outer = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
@@ -60,7 +65,7 @@ class HandlerPool:
             _log.exception("internal error in a handler task")
 
     def _close(self, call: ServerStream[Any, Any]) -> None:
-        self.busy -= 1
+        del self.calls[call]
         call._runner.end(call)
 
     def __repr__(self) -> str:

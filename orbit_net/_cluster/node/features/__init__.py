@@ -67,6 +67,11 @@ class Feature:
         """Return what the cluster loses if this node stops now."""
         return None
 
+    @property
+    def needs_server(self) -> bool:
+        """Whether actors may depend on calls that this part receives, even in a cluster of one node."""
+        return bool(self.services)
+
     def is_needed(self, peers: Mapping[NodeId, NodeStatus]) -> bool:
         """Return whether the peers that still run cannot do without this node."""
         return False

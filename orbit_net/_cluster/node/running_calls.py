@@ -1,0 +1,102 @@
+"""Keeps a draining node's actors until the application's handlers have finished, if no peer can take those actors.
+
+Normally the actors leave first, and a running handler reaches them on a peer. Without such a peer its next invocation
+would fail, so the handlers go first. There are two cases:
+
+- Nothing else needs the server: the node has no peers, Raft, transactions or ``on_deactivate``. The server then starts
+  its own drain, so that no new call arrives, and the actors wait for all calls.
+- Otherwise the server has to stay open. The wait is then shorter, because a supervisor may kill the process before the
+  actors have saved their state or the leadership has moved. It leaves out the calls that end only with the server.
+"""
+
+# ruff: noqa: SLF001 - the server and its calls have no public interface for this
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+
+from orbit_net._cluster.node.hosted_types import hosted_types
+from orbit_net._cluster.node.peer_probe import peer_progress
+from orbit_net._rpc.overload.shedding import is_essential
+from orbit_net.proto.orbit.node import NodePhase
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.server import Server, ServerStream
+
+_POLL: Final = 0.05
+"""Seconds between two checks of the calls. A notification would add work to every call."""
+_FINITE_WAIT: Final = 20.0
+"""Seconds for calls that are unary or have a deadline. Kubernetes kills a process after 30 s by default."""
+_ENDLESS_WAIT: Final = 5.0
+"""Seconds for other streams and for later calls, neither of which may ever stop. Docker kills a process after 10 s."""
+
+
+class RunningCalls:
+    """The calls of the application's own services on a node's server."""
+
+    def __init__(self, parts: NodeParts, server: Server) -> None:
+        self._parts = parts
+        self._server = server
+
+    def may_use_actors(self) -> bool:
+        """Return whether there are both calls and actor types."""
+        return bool(self._parts.actors.actors.addressable_types and self._calls())
+
+    async def wait(self, limit: float) -> None:
+        """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
+        with anyio.move_on_after(limit):
+            if not self._is_server_needed():
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._server.drain, inf)  # it keeps draining when this is cancelled
+                    await _wait_while(self._calls, inf)
+                    tasks.cancel_scope.cancel()
+            elif not await self._can_peers_take_all():
+                finite = set(filter(_is_finite, self._independent_calls()))
+                await _wait_while(self._independent_calls, _ENDLESS_WAIT)
+                await _wait_while(lambda: finite.intersection(self._independent_calls()), _FINITE_WAIT - _ENDLESS_WAIT)
+
+    def _calls(self) -> list[ServerStream[Any, Any]]:
+        """Return the open calls, except those that wait for this shutdown."""
+        pool = self._server._handler_pool
+        if pool is None:
+            return []
+        return [call for call in pool.calls if not is_essential(call.method) and call not in self._server._closers]
+
+    def _independent_calls(self) -> list[ServerStream[Any, Any]]:
+        return [call for call in self._calls() if not call._watches_drain]
+
+    def _is_server_needed(self) -> bool:
+        parts = self._parts
+        if any(info.id != parts.node_id for info in parts.directory.nodes):
+            return True
+        if any(feature.needs_server for feature in parts.features):
+            return True
+        # A hook may call the node's own services. A handler that awaits the shutdown resumes when the server drains.
+        has_hooks = any(one.has_on_deactivate for one in parts.actors.actors._types.values())
+        return has_hooks or bool(self._server._closers)
+
+    async def _can_peers_take_all(self) -> bool:
+        parts = self._parts
+        if parts.placement is not None:  # it may tie single actors to this node
+            return False
+        reports = await peer_progress(parts)
+        hosted = hosted_types(parts.directory.nodes, None)
+        staying = [peer for peer, report in reports.items() if report.phase is not NodePhase.DRAINING]
+        taken = {name for peer in staying for name in hosted.get(peer, ())}
+        return taken.issuperset(parts.actors.actors.addressable_types)
+
+
+def _is_finite(call: ServerStream[Any, Any]) -> bool:
+    return call._deadline is not None or not (call._client_streaming or call._server_streaming)
+
+
+async def _wait_while(condition: Callable[[], object], limit: float) -> None:
+    with anyio.move_on_after(limit):
+        while condition():  # noqa: ASYNC110 - see _POLL
+            await anyio.sleep(_POLL)

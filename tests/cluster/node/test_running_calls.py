@@ -1,0 +1,128 @@
+"""A node drains while its handlers still need actors that no other node can take."""
+
+from contextlib import suppress
+
+import anyio
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_net.client import Channel
+from orbit_net.errors import OrbitError
+from orbit_net.node import current_node
+from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Note
+from support.firewalled_cluster import running, within
+
+__all__ = ["running"]
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.posix("loopback must deliver synchronously")]
+
+METHODS = {"Unary": Cardinality.UNARY_UNARY, "Stream": Cardinality.UNARY_STREAM}
+
+
+class Counter:
+    def __init__(self, reference):
+        self.count = 0
+
+    async def add(self):
+        self.count += 1
+        return self.count
+
+
+class Saving(Counter):
+    async def on_deactivate(self):
+        pass
+
+
+class Desk:
+    """Calls an actor, pauses for the requested seconds or until the drain, and calls that actor and a new one."""
+
+    def __init__(self):
+        self.started = 0
+        self.results = []
+
+    def __mapping__(self):
+        return {f"/test.Desk/{name}": Handler(self._handle, kind, Note, Note) for name, kind in METHODS.items()}
+
+    async def _handle(self, stream):
+        pause = (await stream.recv_message()).service
+        self.started += 1
+        old = current_node().actors.ref("Counter", self.started)
+        new = current_node().actors.ref("Counter", -self.started)
+        await old.invoke("add")
+        if pause == "drain":
+            draining = anyio.Event()
+            stream.on_drain(draining.set)
+            await draining.wait()
+        else:
+            await anyio.sleep(float(pause))
+        await stream.send_message(Note(service=f"{await old.invoke('add')} {await new.invoke('add')}"))
+
+    async def call(self, address, method, pause):
+        with suppress(OrbitError):
+            async with (
+                Channel(address) as channel,
+                channel.request(f"/test.Desk/{method}", METHODS[method], Note, Note) as stream,
+            ):
+                await stream.send_message(Note(service=str(pause)), end=True)
+                self.results.append((await stream.recv_message()).service)
+
+
+async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
+    for name in hosts:
+        cluster[name].register(actor, name="Counter")
+    await anyio.sleep(1)
+    cluster.tasks.start_soon(desk.call, cluster.address("a"), method, pause)
+    await within(5, lambda: desk.started)
+
+
+@pytest.mark.parametrize(
+    ("names", "kind", "actor", "method", "pause"),
+    [
+        ("a", "static", Counter, "Stream", 15),
+        ("a", "static", Counter, "Stream", "drain"),
+        ("a", "static", Saving, "Unary", 15),
+        ("a", "raft", Counter, "Stream", 3),
+        ("ab", "etcd", Counter, "Unary", 3),
+    ],
+)
+async def test_running_handler_keeps_its_actors_and_activates_new_ones(running, names, kind, actor, method, pause):
+    desk = Desk()
+    async with running(names, kind, services=[desk]) as cluster:
+        await start_call(cluster, desk, method, pause, actor=actor)
+        with anyio.fail_after(20):
+            await cluster["a"].drain()
+        assert desk.results == ["2 1"]
+
+
+async def test_single_node_under_load_finishes_every_handler_that_it_starts(running):
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 2)
+        cluster["a"].leave()
+        while cluster["a"].stage.name != "GONE":
+            cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", 2)
+            await anyio.sleep(0.5)
+        assert desk.results == ["2 1"] * desk.started
+
+
+async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
+    desk = Desk()
+    async with running("abc", "raft", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 8, hosts="abc")
+        with anyio.fail_after(30):
+            async with anyio.create_task_group() as tasks:
+                for node in cluster.values():
+                    tasks.start_soon(node.drain)
+        assert len(desk.results) == 1
+
+
+@pytest.mark.parametrize(("names", "actor", "leave_within"), [("a", Counter, 30), ("a", Saving, 8), ("ab", Saving, 3)])
+async def test_endless_stream_neither_prolongs_the_drain_nor_keeps_unsaved_actors(running, names, actor, leave_within):
+    desk = Desk()
+    async with running(names, "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Stream", "inf", actor=actor, hosts=names)
+        node = cluster["a"]
+        with anyio.fail_after(node.config.drain.calls + 3):
+            node.leave()
+            await within(leave_within, lambda: node.actors.status.name == "STOPPED")
+            await node.drain()
