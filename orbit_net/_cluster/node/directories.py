@@ -238,9 +238,13 @@ def etcd_arguments(config: NodeConfig, address: str, members: Members | None = N
     etcd, tls, endpoints = EtcdSettings(prefix=settings.prefix, lease=settings.lease), settings.tls, settings.endpoints
     etcd = replace(etcd, channel=noticing_silence(etcd.channel, PeerKind.ETCD, config.transport))
     if settings.kind == "raft":
-        others = [other for name, other in config.peers.items() if name != config.node.name]
-        endpoints = LocalFirst((address, *others))
-        endpoints.member = None if members is None else members.own
+        if members is None:
+            others = [other for name, other in config.peers.items() if name != config.node.name]
+            endpoints = LocalFirst((address, *others))
+        else:
+            endpoints = LocalFirst((address,))
+            endpoints.member = members.own
+            endpoints.others = members.other_addresses
         if security is not None:
             tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
     return {"endpoints": endpoints, "user": settings.user, "password": settings.password, "tls": tls, "settings": etcd}

@@ -44,6 +44,15 @@ class Members:
                 self._moved[node] = address
         return {self._node_id: self.address, **added, **self.peers, **self._moved}
 
+    def other_addresses(self) -> list[str]:
+        """Return the addresses of the other members; of all known nodes if this one is none, as its log may be old."""
+        addresses = self.addresses()
+        del addresses[self._node_id]
+        agreed = self.agreed()
+        if str(self._node_id) not in agreed:
+            return list(addresses.values())
+        return [address for node, address in addresses.items() if str(node) in agreed]
+
     def is_member(self, node: NodeId) -> bool:
         """Return whether a node belongs to the cluster.
 

@@ -302,6 +302,21 @@ async def test_removed_node_is_added_again_by_a_leader_that_no_longer_has_its_ad
         assert NodeId("d") in cluster["a"].raft.get_cluster_nodes()
 
 
+async def test_removed_node_keeps_its_lease_through_peers_that_have_all_moved(running):
+    async with running() as cluster:
+        for name in "bc":
+            await cluster.stop(name)
+            cluster.configure(name)
+            await cluster.update(name)
+            await cluster.start(name)
+            await cluster.wait_ready()
+        await cluster.lead("b")
+        leases = cluster.leases()
+        await cluster.remove("a")
+        await anyio.sleep(2 * LEASE)
+        assert cluster.leases() == leases
+
+
 async def test_node_of_another_cluster_is_rejected_and_does_not_become_a_learner(running):
     async with running() as cluster:
         cluster.configure("d", alone=True)

@@ -89,3 +89,5 @@ class LocalFirst(tuple[str, ...]):
 
     member: OwnMember | None = None
     """The member behind the first endpoint, if it is in this process."""
+    others: Callable[[], list[str]] | None = None
+    """Returns the current addresses of the other members, which replace all endpoints but the first."""
