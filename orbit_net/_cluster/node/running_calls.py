@@ -4,12 +4,15 @@ Normally the actors leave first, and a running handler reaches them on a peer. W
 would fail, so the handlers go first. There are two cases:
 
 - Nothing else needs the server: the node has no peers, Raft, transactions or ``on_deactivate``. The server then starts
-  its own drain, so that no new call arrives, and the actors wait for all calls.
+  its own drain, so that no new call arrives. The actor methods that are running or queued finish before that, because
+  they may call the node's own services.
 - Otherwise the server has to stay open. The wait is then shorter, because a supervisor may kill the process before the
   actors have saved their state or the leadership has moved. It leaves out the calls that end only with the server.
+
+A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
 """
 
-# ruff: noqa: SLF001 - the server and its calls have no public interface for this
+# ruff: noqa: SLF001 - the server, its calls and the actors have no public interface for this
 
 from __future__ import annotations
 
@@ -41,6 +44,8 @@ class RunningCalls:
     """The calls of the application's own services on a node's server."""
 
     def __init__(self, parts: NodeParts, server: Server) -> None:
+        self.methods_ended_at = inf
+        """When the actor methods had finished that were running or queued at the start of the wait."""
         self._parts = parts
         self._server = server
 
@@ -51,15 +56,30 @@ class RunningCalls:
     async def wait(self, limit: float) -> None:
         """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
         with anyio.move_on_after(limit):
-            if not self._is_server_needed():
-                async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._server.drain, inf)  # it keeps draining when this is cancelled
-                    await _wait_while(self._calls, inf)
-                    tasks.cancel_scope.cancel()
-            elif not await self._can_peers_take_all():
-                finite = set(filter(_is_finite, self._independent_calls()))
-                await _wait_while(self._independent_calls, _ENDLESS_WAIT)
-                await _wait_while(lambda: finite.intersection(self._independent_calls()), _FINITE_WAIT - _ENDLESS_WAIT)
+            async with anyio.create_task_group() as tasks:
+                if not self._is_server_needed():
+                    tasks.start_soon(self._drain_server)
+                    await _wait_while(self._calls, _ENDLESS_WAIT)
+                    await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
+                elif not await self._can_peers_take_all():
+                    tasks.start_soon(self._wait_for_methods)
+                    await self._wait_while_serving()
+                tasks.cancel_scope.cancel()
+
+    async def _wait_while_serving(self) -> None:
+        finite = set(filter(_is_finite, self._independent_calls()))
+        await _wait_while(self._independent_calls, _ENDLESS_WAIT)
+        await _wait_while(lambda: finite.intersection(self._independent_calls()), _FINITE_WAIT - _ENDLESS_WAIT)
+
+    async def _drain_server(self) -> None:
+        await self._wait_for_methods()
+        await self._server.drain(inf)  # it keeps draining when this is cancelled
+
+    async def _wait_for_methods(self) -> None:
+        busy = [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]
+        await _outlast(lambda: [turn for one in busy for turn in one.mailbox.turns])
+        await _outlast(lambda: [turn for one in busy for turn in one.running_turns()])
+        self.methods_ended_at = anyio.current_time()
 
     def _calls(self) -> list[ServerStream[Any, Any]]:
         """Return the open calls, except those that wait for this shutdown."""
@@ -93,7 +113,14 @@ class RunningCalls:
 
 
 def _is_finite(call: ServerStream[Any, Any]) -> bool:
-    return call._deadline is not None or not (call._client_streaming or call._server_streaming)
+    is_unary = not (call._client_streaming or call._server_streaming)
+    return is_unary or call._deadline is not None or call._watches_drain
+
+
+async def _outlast(current: Callable[[], list[object]]) -> None:
+    """Wait until ``current`` returns none of the objects that it returns now."""
+    first = {id(item): item for item in current()}  # the references keep the IDs unique
+    await _wait_while(lambda: any(id(item) in first for item in current()), inf)
 
 
 async def _wait_while(condition: Callable[[], object], limit: float) -> None:

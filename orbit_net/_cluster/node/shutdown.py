@@ -8,19 +8,17 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
+from orbit_net._cluster.node.peer_probe import peer_statuses
 from orbit_net._cluster.node.readiness import Readiness, Stage
 from orbit_net._cluster.node.running_calls import RunningCalls
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeStatus
-from orbit_net.proto.orbit.node import NodePhase
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._rpc.server.background import Job
-    from orbit_net.model import NodeId
     from orbit_net.server import Server
 
 
@@ -70,34 +68,40 @@ class Shutdown:
                     await self._step("notice", inf, lambda: anyio.sleep_until(noticed))
                 if self.jobs:
                     await self._step("jobs", self._server.settings.cleanup_timeout, self._end_jobs)
-                waited = await self._wait_for_handlers()
+                self._parts.actors._service.is_leaving = True  # noqa: SLF001 - not public
+                waited, used_by_calls = await self._wait_for_handlers()
                 self._parts.actors.status = NodeStatus.DRAINING
                 for feature in self._parts.features:
                     for step in feature.drain_steps:
                         await self._step(*step)
-                await self._end_actors_and_calls(waited)
+                await self._end_actors_and_calls(waited, used_by_calls)
         finally:
             self._readiness.enter(Stage.GONE)
 
-    async def _wait_for_handlers(self) -> float:
-        """Let the handlers that depend on this node's actors finish, and return the seconds that this took."""
+    async def _wait_for_handlers(self) -> tuple[float, float]:
+        """Let the handlers that depend on this node's actors finish.
+
+        Returns the seconds that this took, and those of them that count towards ``drain.calls``. The time until the
+        running actor methods have finished counts towards ``drain.actors``.
+        """
         calls = RunningCalls(self._parts, self._server)
         if not calls.may_use_actors():
-            return 0.0
+            return 0.0, 0.0
         limits = self._parts.config.drain
         # This leaves the server its reserve, and slow methods at least half of drain.actors.
         limit = min((1 - _LAST_CALLS) * limits.calls, (limits.actors + limits.calls) / 2)
         started = anyio.current_time()
         await self._step("handlers", inf, lambda: calls.wait(limit))
-        return min(anyio.current_time() - started, limit)
+        ended = min(anyio.current_time(), started + limit)
+        return ended - started, max(0.0, ended - calls.methods_ended_at)
 
-    async def _end_actors_and_calls(self, waited: float) -> None:
+    async def _end_actors_and_calls(self, waited: float, used_by_calls: float) -> None:
         """Run the last steps, of whose time the handlers have already used ``waited`` seconds."""
         limits = self._parts.config.drain
-        for_calls = limits.calls - waited
+        for_calls = limits.calls - used_by_calls
         for_methods = limits.actors + limits.calls / 2 - waited
         for_actors = min(limits.actors, for_methods)
-        end = anyio.current_time() + limits.actors + for_calls
+        end = anyio.current_time() + limits.actors + limits.calls - waited
         reserve = _LAST_CALLS * limits.calls
 
         def left() -> float:
@@ -153,27 +157,12 @@ class Shutdown:
         self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
         started, features = anyio.current_time(), self._parts.features
         while True:
-            statuses = await self._peer_statuses()
+            statuses = await peer_statuses(self._parts)
             # The signals of the peers that need this node may be on their way.
             early = anyio.current_time() < started + _SIGNAL_SKEW and any(one.is_needed(statuses) for one in features)
             if not early and NodeStatus.DRAINING not in statuses.values():
                 return
             await anyio.sleep(_POLL)
-
-    async def _peer_statuses(self) -> dict[NodeId, NodeStatus]:
-        """Return the peers' statuses. One that is still ACTIVE for its last handlers counts as DRAINING."""
-        statuses: dict[NodeId, NodeStatus] = {}
-
-        async def fetch_statuses() -> None:
-            statuses.update(await peer_statuses(self._parts))
-
-        async with anyio.create_task_group() as tasks:  # concurrently, so that a silent peer costs one timeout
-            tasks.start_soon(fetch_statuses)
-            reports = await peer_progress(self._parts)
-        for peer, report in reports.items():
-            if report.phase is NodePhase.DRAINING and statuses.get(peer) is NodeStatus.ACTIVE:
-                statuses[peer] = NodeStatus.DRAINING
-        return statuses
 
 
 async def drain_warnings(parts: NodeParts) -> list[str]:

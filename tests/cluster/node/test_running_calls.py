@@ -1,11 +1,13 @@
 """A node drains while its handlers still need actors that no other node can take."""
 
 from contextlib import suppress
+from dataclasses import replace
 
 import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
+from orbit_net.actors import reentrant
 from orbit_net.client import Channel
 from orbit_net.errors import OrbitError
 from orbit_net.node import current_node
@@ -78,7 +80,8 @@ async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
 @pytest.mark.parametrize(
     ("names", "kind", "actor", "method", "pause"),
     [
-        ("a", "static", Counter, "Stream", 15),
+        ("a", "static", Counter, "Unary", 15),
+        ("a", "static", Counter, "Stream", 3),
         ("a", "static", Counter, "Stream", "drain"),
         ("a", "static", Saving, "Unary", 15),
         ("a", "raft", Counter, "Stream", 3),
@@ -116,7 +119,7 @@ async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(r
         assert len(desk.results) == 1
 
 
-@pytest.mark.parametrize(("names", "actor", "leave_within"), [("a", Counter, 30), ("a", Saving, 8), ("ab", Saving, 3)])
+@pytest.mark.parametrize(("names", "actor", "leave_within"), [("a", Counter, 8), ("a", Saving, 8), ("ab", Saving, 3)])
 async def test_endless_stream_neither_prolongs_the_drain_nor_keeps_unsaved_actors(running, names, actor, leave_within):
     desk = Desk()
     async with running(names, "static", services=[desk]) as cluster:
@@ -126,3 +129,60 @@ async def test_endless_stream_neither_prolongs_the_drain_nor_keeps_unsaved_actor
             node.leave()
             await within(leave_within, lambda: node.actors.status.name == "STOPPED")
             await node.drain()
+
+
+@pytest.mark.parametrize("method", ["work", "interleave"])
+async def test_running_and_queued_methods_can_call_the_services_of_their_node(running, method):
+    class Worker(Counter):
+        async def work(self):
+            await anyio.sleep(2)
+            await desk.call(cluster.address("a"), "Unary", 0)
+
+        @reentrant
+        async def interleave(self):
+            await self.work()
+
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 10, actor=Worker)
+        for _ in range(2):
+            cluster.tasks.start_soon(cluster["a"].actors.ref("Counter", "worker").invoke, method)
+        await anyio.sleep(0.5)
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"] * 3
+
+
+async def test_time_of_a_running_method_does_not_count_against_its_handler(running):
+    class Slow(Counter):
+        async def work(self):
+            await anyio.sleep(20)
+
+    class SlowDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            await current_node().actors.ref("Counter", 1).invoke("work")
+            await anyio.sleep(20)
+            await stream.send_message(await stream.recv_message())
+
+    desk = SlowDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "done", actor=Slow)
+        await anyio.sleep(1)
+        await cluster["a"].drain()
+        await within(5, lambda: desk.results == ["done"])
+
+
+async def test_node_does_not_wait_for_the_notice_of_a_peer(running):
+    def prepare(cluster):
+        plain = cluster._config
+
+        def with_notice(name, keys):
+            config = plain(name, keys)
+            return replace(config, drain=replace(config.drain, notice=40 if name == "b" else 0))
+
+        cluster._config = with_notice
+
+    async with running("ab", "static", prepare=prepare) as cluster:
+        cluster["b"].leave()
+        with anyio.fail_after(15):
+            await cluster["a"].drain()

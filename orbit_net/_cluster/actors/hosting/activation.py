@@ -173,6 +173,13 @@ class Activation:
         """Whether the running turn could continue, but waits for the pacer."""
         return isinstance(self._current, LeasedWork) and self._current.is_held
 
+    def running_turns(self) -> list[object]:
+        """Return one object for each running turn or hook, which keeps its identity until that ends."""
+        turns: list[object] = [*self._interleaved]
+        if self in self._running:
+            turns.append(self._running[self])
+        return turns
+
     def sweep(self) -> None:
         """Drop queued turns whose callers have timed out or disconnected."""
         self.mailbox.sweep(anyio.current_time())

@@ -230,6 +230,11 @@ class NodeService(OrbitConnectionService):
         self._deadlocks = deadlocks
         self._routes = True
         self._ended = Signal()
+        self.is_leaving = False
+        """Whether peers that shut down must wait for this node, although it is still ACTIVE for its last handlers.
+
+        Their queries have a source and no actors. Those that affect routing get the actual status.
+        """
         self.report_reach: ReportReach | None = None
         """Responds to a member's reachability query, and returns None for any other caller."""
 
@@ -254,7 +259,10 @@ class NodeService(OrbitConnectionService):
         elif not is_member:
             check_authorized(self._gate, call)
         info = await super().get_connection_info(request)
-        info.status = NodeStatusConverter.to_proto(self._status())
+        own_status = self._status()
+        if self.is_leaving and own_status is NodeStatus.ACTIVE and source is not None and not activating:
+            own_status = NodeStatus.DRAINING
+        info.status = NodeStatusConverter.to_proto(own_status)
         if source is not None and activating and announced is None:
             info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=is_member)
         if request.waits and is_member:
