@@ -47,9 +47,15 @@ class Incarnation:
         return f"<Incarnation under lease {self.lease:x}{', over' if self.until == -inf else ''}>"
 
 
+class _KeySlot:
+    """Holds a claim's key outside its fields, so that comparisons, copies and ``asdict`` leave the key out."""
+
+    __slots__ = ("_key",)
+
+
 @set_module("orbit_net.directory")
 @dataclass(frozen=True, slots=True)
-class ActorClaim:
+class ActorClaim(_KeySlot):
     """This node's right to run one actor for as long as its membership lease, ``incarnation``, lasts.
 
     ``fence`` is a fencing token: it is greater than that of every earlier claim on the actor, on any node.
@@ -72,13 +78,13 @@ class HeldKey:
     on_lost: Callable[[], object] | None = None
 
 
-@dataclass(frozen=True, slots=True, eq=False, repr=False)
-class WatchedClaim(ActorClaim):
-    """A claim that also ends when its ``key`` is lost. It reaches the activation through any wrapper of a directory."""
-
-    key: HeldKey
+def watched_claim(incarnation: Incarnation, fence: int, key: HeldKey) -> ActorClaim:
+    """Return a claim that also ends when ``key`` is lost. The key passes through any wrapper of a directory."""
+    claim = ActorClaim(incarnation, fence)
+    object.__setattr__(claim, "_key", key)
+    return claim
 
 
 def key_of_claim(claim: ActorClaim | None) -> HeldKey | None:
     """Return the key on which a claim depends, or None if its directory does not watch it."""
-    return claim.key if isinstance(claim, WatchedClaim) else None
+    return getattr(claim, "_key", None)

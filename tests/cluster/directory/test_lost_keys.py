@@ -1,12 +1,15 @@
 """An activation ends when a third party deletes or replaces its directory key, and only then."""
 
-from dataclasses import dataclass
+import pickle
+from dataclasses import asdict, dataclass
 
 import anyio
 import pytest
 
+from orbit_net._cluster.directory.incarnation import key_of_claim
 from orbit_net.actors import Actor
 from orbit_net.client import Channel
+from orbit_net.directory import ActorClaim
 from orbit_net.errors import ConnectionLost
 from orbit_net.messaging import ActorSettings
 from orbit_net.node import NodeConfig, OrbitNode
@@ -116,7 +119,17 @@ async def test_key_that_is_deleted_while_its_claim_is_in_flight_leaves_no_valid_
         batcher.submit = slowly
         claim = await node.directory.claim(reference)
         await anyio.sleep(1)
-        assert claim.key.is_lost if is_watch_broken else claim is None
+        assert key_of_claim(claim).is_lost if is_watch_broken else claim is None
+
+
+async def test_claim_of_a_running_actor_is_a_plain_value():
+    async with leased(book_on(Shelf()), {"a": 30}) as members:
+        book = members.nodes["a"].ref("Book", 1)
+        await book.invoke("read")
+        claim = await members.nodes["a"].directory.claim(book.reference)
+        assert claim == ActorClaim(claim.incarnation, claim.fence)
+        assert list(asdict(claim)) == ["incarnation", "fence"]
+        assert pickle.loads(pickle.dumps(claim)).fence == claim.fence
 
 
 @dataclass

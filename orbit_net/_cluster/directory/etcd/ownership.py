@@ -16,7 +16,7 @@ from orbit_net._cluster.directory.etcd.client import first_pair, keys_of, revisi
 from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate, decode_offset, raised_offset, refreshed_offset
 from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, pairs_of, place, read_claims, release
 from orbit_net._cluster.directory.etcd.session import DirectorySession
-from orbit_net._cluster.directory.incarnation import WatchedClaim
+from orbit_net._cluster.directory.incarnation import watched_claim
 from orbit_net._cluster.directory.placement import can_host, choose
 from orbit_net.errors import AddressableNotFound, RpcError
 from orbit_net.proto.mvccpb import EventEventType, KeyValue
@@ -304,7 +304,7 @@ class Ownership:
         self, reference: AddressableReference, incarnation: Incarnation, pair: KeyValue, offset: int
     ) -> ActorClaim | None:
         key = self.claims.hold(reference, pair.mod_revision, pair.lease)
-        return None if key is None else WatchedClaim(incarnation, offset + pair.mod_revision, key)
+        return None if key is None else watched_claim(incarnation, offset + pair.mod_revision, key)
 
     async def _read_claims(self, actors: Sequence[bytes]) -> dict[bytes, tuple[KeyValue | None, int]]:
         """Return each actor's key and the offset of its fencing token, which is raised first if it is too low.
