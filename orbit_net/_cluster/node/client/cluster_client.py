@@ -56,6 +56,10 @@ the deadline of an invocation although the node has joined in time."""
 _TRY_ANOTHER: Final = (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.UNIMPLEMENTED)
 
 
+class _TokenRequired(RpcError, OrbitTimeout):
+    """All nodes demand a token. Programs catch :class:`OrbitTimeout` for any call that no node has accepted."""
+
+
 class _GatewayInvoker(Invoker):
     """Sends each invocation to one of the given nodes, which forwards it if the actor is elsewhere.
 
@@ -152,7 +156,7 @@ class _GatewayInvoker(Invoker):
             self._check_now[link].set()
         elif all(gateway.needs_token for gateway in self._gateways):
             remedy = "pass connect(..., interceptors=[BearerToken(token)])"
-            raise RpcError(Status.UNAUTHENTICATED, f"{error}; {remedy}") from error
+            raise _TokenRequired(Status.UNAUTHENTICATED, f"{error}; {remedy}") from error
 
     def _note_rejection(self, route: Route, rejected: AwaitedInvocation) -> None:
         _, link = route
@@ -290,7 +294,8 @@ def connect(
     A node that has not joined the cluster rejects an invocation without executing it, and the client tries another.
 
     If all nodes demand a token and the client has no credentials, invocations raise :class:`RpcError` with
-    UNAUTHENTICATED. A rejected token is retried until the timeout, because it may be in rotation.
+    UNAUTHENTICATED, which is also an :class:`OrbitTimeout`. A rejected token is retried until the timeout, because it
+    may be in rotation.
 
     Args:
         targets: The addresses of nodes, as a list or separated by commas.

@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from orbit_net.actors import Actor, ClusterClient
-from orbit_net.errors import ConnectionLost, OrbitError, RpcError
+from orbit_net.errors import ConnectionLost, OrbitError, OrbitTimeout, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server
@@ -122,6 +122,7 @@ async def test_client_without_the_required_token_fails_promptly_with_the_cause(n
             with anyio.fail_after(3), pytest.raises(RpcError, match=r"bearer token.*BearerToken") as raised:
                 await ledger.invoke("read")
             assert raised.value.status is Status.UNAUTHENTICATED
+            assert isinstance(raised.value, OrbitTimeout)
 
 
 async def test_client_without_a_token_uses_the_node_that_demands_none():
