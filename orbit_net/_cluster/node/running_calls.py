@@ -6,8 +6,8 @@ would fail, so the handlers go first. There are two cases:
 - Nothing else needs the server: the node has no peers, Raft, transactions or ``on_deactivate``. The server then starts
   its own drain, so that no new call arrives. The actor methods that are running or queued finish before that, because
   they may call the node's own services.
-- Otherwise the server has to stay open. The wait is then shorter, because a supervisor may kill the process before the
-  actors have saved their state or the leadership has moved. It leaves out the calls that end only with the server.
+- Otherwise the server has to stay open. The wait then leaves out the calls that end only with the server. It is
+  shorter if a supervisor might kill the process before the actors have saved their state or peers have taken over.
 
 A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
 """
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 _POLL: Final = 0.05
 """Seconds between two checks of the calls. A notification would add work to every call."""
 _FINITE_WAIT: Final = 20.0
-"""Seconds for calls that are unary or have a deadline. Kubernetes kills a process after 30 s by default."""
+"""Seconds for unary calls and those with a deadline, if time is short. Kubernetes kills a process after 30 s."""
 _ENDLESS_WAIT: Final = 5.0
 """Seconds for other streams and for later calls, neither of which may ever stop. Docker kills a process after 10 s."""
 
@@ -69,7 +69,10 @@ class RunningCalls:
     async def _wait_while_serving(self) -> None:
         finite = set(filter(_is_finite, self._independent_calls()))
         await _wait_while(self._independent_calls, _ENDLESS_WAIT)
-        await _wait_while(lambda: finite.intersection(self._independent_calls()), _FINITE_WAIT - _ENDLESS_WAIT)
+        # Handing over to peers is quick, but a notice uses up the time that the default limits leave for it.
+        is_time_short = self._has_hooks() or (self._has_peers() and self._parts.config.drain.notice > 0)
+        limit = _FINITE_WAIT - _ENDLESS_WAIT if is_time_short else inf
+        await _wait_while(lambda: finite.intersection(self._independent_calls()), limit)
 
     async def _drain_server(self) -> None:
         await self._wait_for_methods()
@@ -91,15 +94,17 @@ class RunningCalls:
     def _independent_calls(self) -> list[ServerStream[Any, Any]]:
         return [call for call in self._calls() if not call._watches_drain]
 
+    def _has_peers(self) -> bool:
+        return any(info.id != self._parts.node_id for info in self._parts.directory.nodes)
+
+    def _has_hooks(self) -> bool:
+        return any(one.has_on_deactivate for one in self._parts.actors.actors._types.values())
+
     def _is_server_needed(self) -> bool:
-        parts = self._parts
-        if any(info.id != parts.node_id for info in parts.directory.nodes):
-            return True
-        if any(feature.needs_server for feature in parts.features):
+        if self._has_peers() or any(feature.needs_server for feature in self._parts.features):
             return True
         # A hook may call the node's own services. A handler that awaits the shutdown resumes when the server drains.
-        has_hooks = any(one.has_on_deactivate for one in parts.actors.actors._types.values())
-        return has_hooks or bool(self._server._closers)
+        return self._has_hooks() or bool(self._server._closers)
 
     async def _can_peers_take_all(self) -> bool:
         parts = self._parts

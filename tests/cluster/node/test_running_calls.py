@@ -97,6 +97,23 @@ async def test_running_handler_keeps_its_actors_and_activates_new_ones(running, 
         assert desk.results == ["2 1"]
 
 
+@pytest.mark.parametrize(("names", "kind"), [("a", "raft"), ("ab", "etcd")])
+async def test_handler_gets_the_whole_wait_on_a_node_that_keeps_serving(running, names, kind):
+    desk = Desk()
+    async with running(names, kind, services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 24)
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"]
+
+
+async def test_long_handler_leaves_time_for_on_deactivate(running):
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 100, actor=Saving)
+        cluster["a"].leave()
+        await within(24, lambda: cluster["a"].actors.status.name == "STOPPED")
+
+
 async def test_single_node_under_load_finishes_every_handler_that_it_starts(running):
     desk = Desk()
     async with running("a", "static", services=[desk]) as cluster:
