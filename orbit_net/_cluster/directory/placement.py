@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net.model import AddressableReference, NodeInfo, NodeStatus
 
@@ -14,6 +15,8 @@ if TYPE_CHECKING:
     from orbit_net.model import NodeId
 
 
+_log: Final = logging.getLogger("orbit_net.directory")
+
 Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
 """A predicate that decides whether a node may host an actor. It must not block, and must be the same on every node."""
 
@@ -21,10 +24,16 @@ Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
 def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
     """Return an actor placement policy that restricts actor types to the nodes with given tags.
 
+    The keys are the names of actor types. Any other key, such as a class, restricts nothing and logs a warning.
+
     Example::
 
         StaticNodeResolver(nodes, placement=by_tags({"Report": {"disk": "fast"}}))
     """
+    keys: Iterable[object] = required if isinstance(required, dict) else ()  # a lazy mapping may not list its keys
+    for key in keys:
+        if not isinstance(key, str):
+            _log.warning("by_tags() ignores the key %r: use the name of the actor type, as a string", key)
 
     def allows(reference: AddressableReference, info: NodeInfo) -> bool:
         return info.capabilities.has_tags(required.get(reference.addressable_type, {}))
@@ -41,6 +50,14 @@ def can_host(info: NodeInfo, reference: AddressableReference, placement: Placeme
         and capabilities.max_addressables != 0
         and (placement is None or placement(reference, info))
     )
+
+
+def why_no_host(reference: AddressableReference, nodes: Iterable[NodeInfo]) -> str:
+    """Return the error message for an actor for which none of ``nodes`` is eligible."""
+    text = f"no active node hosts the actor type of {reference}"
+    if any(can_host(info, reference) for info in nodes):
+        return f"{text}, except those that placement= excludes: check it and the nodes' tags"
+    return text
 
 
 def choose(reference: AddressableReference, nodes: Iterable[NodeId]) -> NodeId | None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
-from orbit_net._cluster.directory.placement import can_host, choose
+from orbit_net._cluster.directory.placement import can_host, choose, why_no_host
 from orbit_net._cluster.directory.subscribers import Subscribers
 from orbit_net.errors import AddressableNotFound, ConfigurationError, NodeNotFound
 from orbit_net.model import NodeStatus
@@ -115,7 +115,7 @@ class StaticNodeResolver:
         """
         owner = self.cached_owner(reference)
         if owner is None:
-            raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
+            raise self._nowhere(reference, why_no_host(reference, self._nodes.values()))
         return owner
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:

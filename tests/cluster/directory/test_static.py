@@ -146,3 +146,14 @@ async def test_node_with_an_expired_lease_counts_as_stopped_until_renewed():
     directory.add(leased(now + 3 * minute))
     assert owners(directory) == before
     assert seen[1:] == [("a", NodeStatus.ACTIVE)]
+
+
+def test_by_tags_warns_of_a_class_as_key_and_still_places_its_actors(caplog):
+    class Account:
+        pass
+
+    by_tags({"Account": {"zone": "b"}})
+    assert not caplog.records
+    directory = StaticNodeResolver(NODES, placement=by_tags({Account: {"zone": "b"}}))
+    assert "by_tags() ignores the key" in caplog.text
+    assert directory.cached_owner(KEYS[0]) is not None

@@ -326,3 +326,13 @@ async def test_node_of_another_cluster_is_rejected_and_does_not_become_a_learner
             await cluster.add("d")
         assert len(cluster["a"].raft.status().membership.members) == 3
         await cluster.kill("d")
+
+
+async def test_address_of_another_member_is_accepted_with_a_warning(running, caplog):
+    async with running() as cluster:
+        await cluster.stop("c")
+        await cluster.update("c")
+        assert "same address" not in caplog.text
+        cluster.ports["c"] = cluster.ports["b"]
+        await cluster.update("c")
+        assert f"the members b, c have the same address {cluster.address('b')}" in caplog.text

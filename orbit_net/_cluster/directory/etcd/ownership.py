@@ -17,7 +17,7 @@ from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate, decode_offse
 from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, pairs_of, place, read_claims, release
 from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import watched_claim
-from orbit_net._cluster.directory.placement import can_host, choose
+from orbit_net._cluster.directory.placement import can_host, choose, why_no_host
 from orbit_net.errors import AddressableNotFound, RpcError
 from orbit_net.proto.mvccpb import EventEventType, KeyValue
 from orbit_net.status import Status
@@ -160,7 +160,8 @@ class Ownership:
         if member is None:
             found = self._owner_in(await self._finding.submit(actor, len(actor)), reference)
             if found is None and not self._hosts(reference, without):
-                raise self._nowhere(reference, f"no active node hosts the actor type of {reference}")
+                others = [one.info for one in members if one.info.id not in without]
+                raise self._nowhere(reference, why_no_host(reference, others))
             return found
         if reads_first and reference not in self._doubted:
             found = await self._read_owner(actor)

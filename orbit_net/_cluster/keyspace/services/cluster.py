@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
     )
     from orbit_net.raft import RaftConsensus
 
+
+_log: Final = logging.getLogger("orbit_net.keyspace")
 
 _CATCH_UP_TIMEOUT: Final = 60.0
 """Seconds that a new member may take to catch up before its promotion."""
@@ -168,7 +171,9 @@ class ClusterService(Guarded, ClusterBase):
 
         async def here() -> MemberUpdateResponse:
             await _changed(self._consensus.move_node(self._find(request.id), address))
-            return MemberUpdateResponse(header=self._header(), members=await self._describe())
+            members = await self._describe()
+            _warn_if_shared(address, members)
+            return MemberUpdateResponse(header=self._header(), members=members)
 
         return await self._route.lead(
             here, lambda channel, options: ClusterStub(channel).member_update(request, **options)
@@ -198,6 +203,14 @@ class ClusterService(Guarded, ClusterBase):
         if node is None:
             raise GRPCError(*MEMBER_NOT_FOUND)
         return node
+
+
+def _warn_if_shared(address: str, members: list[Member]) -> None:
+    """Log that members share an address. It is no error, because it is the first step of swapping two."""
+    names = [member.name for member in members if any(url.endswith(f"//{address}") for url in member.peer_ur_ls)]
+    if len(names) > 1:
+        text = "the members %s have the same address %s: correct it with 'etcdctl member update'"
+        _log.warning(text, ", ".join(names), address)
 
 
 async def _reported_name(channel: Channel) -> NodeId | None:

@@ -102,7 +102,7 @@ class ReachMonitor(Feature):
             return None
         reporters = ", ".join(node.key for node in self._state.reporters)
         detail = f"reported by {reporters}" if reporters else "it returns once that has stayed fixed"
-        return f"other nodes cannot connect to this node at {self._parts.address} ({detail})"
+        return f"other nodes cannot connect to this node at {self._checked_address} ({detail})"
 
     def report(self, report: GetReportResponse) -> None:
         """Add a warning for each peer on probation, which itself does not know why it gets no actors."""
@@ -121,6 +121,13 @@ class ReachMonitor(Feature):
     def _has_work(self) -> bool:
         """Whether peers need to connect to this node. One that only calls actors may well listen on loopback."""
         return self._parts.config.has_raft or bool(self._parts.actors.actors.addressable_types)
+
+    @property
+    def _checked_address(self) -> str:
+        """This node's address in the :meth:`_targets` of its peers."""
+        parts = self._parts
+        is_host = parts.actors.actors.addressable_types and self._directory.knows(parts.node_id)
+        return parts.members.address if is_host or not parts.config.has_raft else parts.address
 
     @property
     def _is_running(self) -> bool:
@@ -322,7 +329,7 @@ class ReachMonitor(Feature):
             self._warn_at = inf
             own = self._parts.node_id
             text = "no peer can connect to %s at %s: check node.advertise and the firewall"
-            _log.warning(text, own, self._parts.address, extra={"node": str(own)})
+            _log.warning(text, own, self._checked_address, extra={"node": str(own)})
 
     def _update_withdrawal(self, now: float) -> None:
         state = self._state
@@ -343,7 +350,7 @@ class ReachMonitor(Feature):
                 "node.listen covers it, and that no firewall blocks the port",
                 own,
                 ", ".join(node.key for node in state.reporters),
-                self._parts.address,
+                self._checked_address,
                 quoted(reports[state.reporters[0]].error, _MAX_ERROR),
                 extra={"node": str(own)},
             )

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 STARTUP: Final = 10.0
 """Seconds that a node gets after its start to join, and to be reached: its peers' connection timeout and backoff."""
+_UPDATE: Final = "run 'etcdctl member update'"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,24 @@ def is_cut_off(report: GetReportResponse, leading: RaftReport | None) -> bool:
         return False
     # During a normal election a node stays ready.
     return not serves(report) and any(member.node_id == report.node_id for member in leading.members)
+
+
+def address_warnings(report: GetReportResponse, leading: RaftReport | None) -> list[str]:
+    """Return the likely mistakes in the leader's addresses of the members, to be shown with a node's report."""
+    if leading is None:
+        return []
+    names_at: dict[str, list[str]] = {}
+    for member in leading.members:
+        if member.address:  # older releases report none
+            names_at.setdefault(member.address, []).append(member.node_id)
+    warnings = []
+    for address, names in names_at.items():
+        if len(names) > 1 and report.node_id == leading.leader:
+            warnings.append(f"the members {', '.join(names)} have the same address {address}: {_UPDATE}")
+        # Behind NAT the two addresses differ in a healthy cluster too.
+        if report.node_id in names and address != report.address and is_cut_off(report, leading):
+            warnings.append(f"is at {report.address}, but the leader uses {address}: if it has moved, {_UPDATE}")
+    return warnings
 
 
 def _is_settled(report: GetReportResponse) -> bool:

@@ -7,7 +7,7 @@ from math import isfinite
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._tools.cli.cluster.activity import actors_of, links_of, totals_of
-from orbit_net._tools.cli.cluster.connectivity import BrokenLink, broken_links, is_cut_off, serves
+from orbit_net._tools.cli.cluster.connectivity import BrokenLink, address_warnings, broken_links, is_cut_off, serves
 from orbit_net._tools.cli.cluster.totals import Totals, Traffic
 from orbit_net.proto.orbit.node import NodePhase
 
@@ -154,7 +154,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         cut_off=is_cut_off(report, leading),
         slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
         degraded=report.degraded,
-        warnings=report.warnings,
+        warnings=[*report.warnings, *address_warnings(report, leading)],
         uptime=known(report.uptime),
         traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
         actors=sum(actor.active for actor in report.actors),

@@ -9,6 +9,7 @@ import typer
 
 from orbit_net._base.log.escape import printable
 from orbit_net._cluster.homes.core import MEMORY, UNKNOWN, names
+from orbit_net._cluster.keyspace.core.errors import BAD_URLS
 from orbit_net._cluster.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_file
@@ -93,7 +94,12 @@ def add(
 
 async def _add(target: str, request: MemberAddRequest, connection: ConnectionOptions) -> MemberAddResponse:
     async with any_member(target, connection) as channel:
-        return await ClusterStub(channel, **connection.for_calls()).member_add(request)
+        try:
+            return await ClusterStub(channel, **connection.for_calls()).member_add(request)
+        except RpcError as error:
+            if (error.status, error.message) == BAD_URLS:
+                raise RpcError(error.status, f"{error.message}: use http://host:port or https://host:port") from error
+            raise
 
 
 @app.command()

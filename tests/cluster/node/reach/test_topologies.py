@@ -7,7 +7,8 @@ import anyio
 import pytest
 
 from orbit_net.directory import by_tags
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import AddressableNotFound, ConfigurationError
+from orbit_net.model import AddressableReference, NoKey
 from orbit_net.node import NodeConfig, OrbitNode
 from support.firewalled_cluster import KEYS, LEASE, Stored, running, within
 
@@ -115,6 +116,16 @@ async def test_only_host_stays_ready_but_warns_before_any_call_if_no_peer_reache
         assert cluster.not_ready("a") == []
 
 
+async def test_messages_name_the_wrong_advertised_address_and_not_the_one_in_peers(running, caplog):
+    async with running("ab", "raft", later="c") as cluster:
+        wrong = cluster.address("s")
+        cluster.block("s", "refuse")
+        await cluster.start("c", advertise=wrong)
+        await within(6 * LEASE, cluster.withdrawn)
+        assert f"cannot connect to it at {wrong}" in caplog.text
+        assert f"cannot connect to this node at {wrong}" in str(cluster.not_ready("c"))
+
+
 async def test_node_stays_withdrawn_while_its_fellow_hosts_restart(running, caplog):
     async with running("abc") as cluster:
         cluster.block("c", "refuse")
@@ -197,3 +208,13 @@ def test_placement_that_cannot_work_is_rejected(placement, error):
     config = NodeConfig.load(environment={}, node=node, peers={"a": "127.0.0.1:1", "b": "127.0.0.1:2"})
     with pytest.raises(ConfigurationError, match=error):
         OrbitNode(config, placement=placement)
+
+
+@pytest.mark.parametrize("kind", ["static", "etcd"])
+async def test_error_names_the_placement_only_if_that_excludes_the_hosts(running, kind):
+    async with running("a", kind, placement=by_tags({"Where": FAST})) as cluster:
+        directory = cluster["a"]._parts.directory
+        for name in ("Where", "Unknown"):
+            with pytest.raises(AddressableNotFound, match="no active node hosts") as caught:
+                await directory.resolve_addressable(AddressableReference(name, NoKey()))
+            assert ("placement=" in str(caught.value)) == (name == "Where")

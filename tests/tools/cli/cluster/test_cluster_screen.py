@@ -60,6 +60,23 @@ def test_healthy_cluster_screen_shows_the_leader_and_a_row_per_node():
     assert "TROUBLE" not in lines
 
 
+def test_members_with_the_same_address_are_named_once():
+    leader = report("node-1", uptime=60.0)
+    for member in leader.raft.members[:2]:
+        member.address = TARGETS[0]
+    assert str(shown(cluster(leader))).count(f"node-1, node-2 have the same address {TARGETS[0]}") == 1
+
+
+def test_other_address_at_the_leader_is_shown_only_for_a_node_that_is_cut_off():
+    leader = report("node-1", uptime=60.0)
+    leader.raft.members[1].address = "10.0.0.9:7001"
+    moved = report("node-2", uptime=60.0)
+    assert "TROUBLE" not in shown(cluster(leader, moved))
+    moved.raft.leader = ""
+    moved.not_ready = ["Raft has no known leader"]
+    assert f"is at {TARGETS[1]}, but the leader uses 10.0.0.9:7001" in str(shown(cluster(leader, moved)))
+
+
 def test_voter_that_has_shut_down_is_named_and_so_is_the_loss_of_the_quorum():
     census, alone = NodeList(TARGETS[:1], 0.0), report("node-1", members=[])
     census.hear(TARGETS[0], alone, 1.0)

@@ -149,6 +149,9 @@ def test_cluster_commands_work_through_any_member_and_skip_dead_endpoints(cluste
 def test_members_command_adds_by_address_and_removes_by_name(orbit_net):
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(members(2, newcomers=1)) as servers:
         here, new = servers[0].endpoint, servers[2].endpoint
+        status, _, error = orbit_net("members", "add", here, new)
+        assert status == 67
+        assert "use http://host:port" in error
         status, printed, _ = orbit_net("members", "add", here, f"http://{new}", "--learner")
         assert (status, bool(re.fullmatch(r"Member \w+ added to cluster \w+\n", printed))) == (0, True)
         assert orbit_net("members", "list", here)[1].splitlines()[2].endswith(f"m2, http://{new}, http://{new}, true")
