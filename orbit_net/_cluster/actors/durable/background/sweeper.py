@@ -1,8 +1,8 @@
 """Removes the expired receipts of deleted state, whose results may be personal data.
 
 A *receipt* is the stored result of a call, from which an actor answers a repetition of that call. The receipts up to a
-deletion expire after 24 hours (:mod:`.receipts`), as do all those of a record without state. An actor drops them when
-it saves, but it may never save again.
+deletion expire after 24 hours (:mod:`.receipts`). An actor drops them when it saves, but it may never save again. In a
+record without state, all other receipts expire too, once the newest is 24 hours old.
 
 So the nodes periodically *sweep* the store: they read all of it, a page at a time, and remove the expired receipts. If
 an actor has a second record for receipts (its :mod:`archive`), they remove the copies there too.
@@ -151,7 +151,7 @@ async def _sweep_record(store: StateStore, record: Record, now: int) -> None:
             # The record still needs its archive. Its horizons must move before the receipts there go.
             await store.commit(await fitted(store, [write]))
             if (archive := await store.load(name)) is not None:
-                await _remove_copies(store, archive, _receipts_of(stored).deleted, now)
+                await _remove_copies(store, archive, _receipts_of(stored, now).deleted, now)
         elif (archive := await store.load(name)) is not None:
             await store.commit([write, Write(name, archive.version, archive.fence, empty)])
         else:
@@ -165,8 +165,10 @@ async def _sweep_archive(store: StateStore, archive: Record, now: int) -> None:
         if copies.keys().isdisjoint(FIELDS) or (record := await store.load(str(copies.get("actor")))) is None:
             return
         stored = parse_record(record.data)
-        receipts = _receipts_of(stored)
-        if stored["format"] != ARCHIVED and receipts.without_expired(now) is receipts:
+        if stored["format"] == ARCHIVED:
+            stored = with_archive(stored, archive)
+        receipts = _receipts_of(stored, now)
+        if receipts.without_expired(now) is receipts:
             await _remove_copies(store, archive, receipts.deleted, now)
 
 
@@ -181,17 +183,19 @@ async def _remove_copies(store: StateStore, archive: Record, deleted: int, now: 
 
 def _swept(stored: dict[str, Any], now: int) -> bytes | None:
     """Return a parsed record without its expired receipts, or None if it has none. Raises :class:`Mismatch`."""
-    receipts = _receipts_of(stored)
+    receipts = _receipts_of(stored, now)
     rest = receipts.without_expired(now)
     if rest is receipts:
         return None
-    return _with_receipts(stored, rest._replace(deleted=0) if stored["state"] is None else rest)
+    if stored["state"] is None and rest.expiry is None:
+        rest = rest._replace(deleted=0)
+    return _with_receipts(stored, rest)
 
 
-def _receipts_of(stored: dict[str, Any]) -> Receipts:
+def _receipts_of(stored: dict[str, Any], now: int) -> Receipts:
     with expecting_document():
         receipts = read_receipts(stored)
-        return receipts.of_deleted_state() if stored["state"] is None else receipts
+        return receipts.of_record_without_state(now) if stored["state"] is None else receipts
 
 
 def _with_receipts(stored: dict[str, Any], receipts: Receipts) -> bytes:

@@ -278,6 +278,11 @@ class Receipts(NamedTuple):
         times = [*self.keys.times(), *self.slots.times(), *self.retries.times()]
         return self._replace(deleted=max(self.deleted, now, *times))
 
+    def of_record_without_state(self, now: int) -> Receipts:
+        """Return the receipts, all marked to expire if even the newest is old enough."""
+        marked = self.of_deleted_state()
+        return marked if marked.deleted + _KEY_RETENTION <= now else self
+
     @property
     def expiry(self) -> int | None:
         """The time at which the oldest receipt of deleted state expires, or None if there is none."""

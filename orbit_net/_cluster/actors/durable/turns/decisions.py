@@ -78,8 +78,6 @@ def after_success(
     if not (has_changed(before, after) or header.repeated or (header.key and not header.derived)):
         return Ending(action, result)
     receipts = after.receipts.with_success(header, fingerprint, result.value, now)
-    if receipts.deleted:
-        receipts = receipts.without_expired(now)
     return Ending(action, result, Document(after.state, after.reminders, receipts))
 
 

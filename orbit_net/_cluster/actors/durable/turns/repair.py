@@ -124,11 +124,11 @@ def _changed(parts: Parts, repair: Repair, definition: ActorDefinition | None, a
     """Return the parts after a repair. Of the unreadable ones, only those remain that it was not meant to remove."""
     state, reminders, _, unreadable = parts
     if repair.action == "put":
-        if state.get("state") is None and (deleted := read_receipts(parts.receipts).of_deleted_state().deleted):
-            parts = parts._replace(receipts={**parts.receipts, "deleted": deleted})
         state = _new_state(repair, definition, state.get("state"), actor)
         removed = {STATE}
     elif repair.action == "delete":
+        if deleted := read_receipts(parts.receipts).of_deleted_state().deleted:
+            parts = parts._replace(receipts={**parts.receipts, "deleted": deleted})
         state, reminders = {"schema": state.get("schema", 1), "state": None}, {}
         removed = {STATE, *(part for part in unreadable if part.startswith(REMINDER))}
     elif repair.action == "migrate":

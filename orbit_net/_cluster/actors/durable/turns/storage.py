@@ -189,8 +189,6 @@ class Storage:
 
     async def save(self, document: Document | None, transaction: Transaction | None = None) -> InvocationFailure | None:
         """Commit a new document, if any, together with a transaction's entries. Return the failure, if any."""
-        if document is not None and document.receipts.deleted:
-            document = document._replace(receipts=document.receipts.without_expired(self._host.now()))
         if transaction is None or not transaction.entries:
             if document is None:
                 return None
@@ -260,7 +258,10 @@ class Storage:
                 # A transaction is attempted again anyway.
                 if transaction is not None or (swept := await self._version_after_sweep()) is None:
                     raise
-                versions = await self._host.store.commit([self._write(self.snapshot, document)._replace(version=swept)])
+                writes = [self._write(self.snapshot, document)._replace(version=swept)]
+                if len(writes[0].data or b"") > MAX_COMMIT_BYTES:  # the sweep may have emptied the archive
+                    writes = await fitted(self._host.store, writes)
+                versions = await self._host.store.commit(writes)
             if transaction is not None:
                 transaction.committed({write.actor: one for write, one in zip(writes, versions, strict=True)})
             version, outcome = versions[len(writes) - 1], "saved"

@@ -198,17 +198,14 @@ class TurnContext(WaitChain):
 
     def finish(self, actor: object, *, may_save: bool = True) -> Document:
         """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
+        if (receipts := self.document.receipts).deleted:
+            self.document = self.document._replace(receipts=receipts.without_expired(self.owner.host.now()))
         document, state = self.document, self._state
         if state is None:
             return document
         changed = state.changed(may_save=may_save)
         self.owner.definition.state.report_references(actor, state.value)
-        if changed is None:
-            return document
-        receipts = document.receipts
-        if document.state is None and (receipts.keys.entries or receipts.slots.entries):
-            receipts = receipts.of_deleted_state()  # an operator's deletion, or an earlier release's, leaves no mark
-        return Document(changed, document.reminders, receipts)
+        return document if changed is None else Document(changed, document.reminders, document.receipts)
 
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
         """Return the JSON of the arguments of a timer or reminder, and their tags.

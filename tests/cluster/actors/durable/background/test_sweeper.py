@@ -55,6 +55,9 @@ class Order(Actor[Basket]):
         self.state.address = "closed"
         return address
 
+    async def notify(self) -> None:
+        self.runs += 1
+
     async def count_runs(self) -> int:
         return self.runs
 
@@ -142,9 +145,38 @@ async def test_key_of_present_state_still_prevents_a_second_run_after_three_days
         assert await cluster.actor(Order, "o").count_runs() == 1
 
 
+async def test_key_from_before_the_first_state_still_prevents_a_second_run_after_three_days():
+    async with sweeping(ScriptedStore()) as cluster:
+        await cluster.actor(Order, "o", idempotency_key="webhook").notify()
+        await cluster.actor(Order, "o").ship("first")
+        await anyio.sleep(72 * HOUR)
+        await cluster.actor(Order, "o", idempotency_key="webhook").notify()
+        assert await cluster.actor(Order, "o").count_runs() == 2
+
+
+async def test_save_keeps_its_own_receipt_although_the_callers_clock_is_days_behind(monkeypatch):
+    text = Header.text
+    store = store_with(o=REUSED)
+    monkeypatch.setattr(Header, "text", lambda header: text(header._replace(sent=THEN - 48 * HOUR * 1_000)))
+    async with sweeping(store) as cluster:
+        await cluster.actor(Order, "o").ship("slow")
+    [receipt] = store.document("Order/o")["slots"]["receipts"].values()
+    assert receipt[0] < THEN
+    assert receipt[2] == '"slow"'
+
+
+async def test_tombstone_keeps_the_time_of_its_deletion_until_its_last_receipt_has_gone():
+    store = store_with(o=TOMBSTONE | {"slots": NEWER, "deleted": THEN + 1})
+    await sweep(store)
+    assert store.document("Order/o") == SWEPT | {"slots": NEWER, "deleted": THEN + 1}
+    await sweep(store, LATER + 1)
+    assert "deleted" not in store.document("Order/o")
+
+
 @pytest.mark.parametrize("writer", ["call", "operator"])
-async def test_results_go_if_a_tombstone_without_the_time_of_its_deletion_gets_state(writer):
-    store = store_with(o=TOMBSTONE)
+async def test_results_go_if_an_actor_gets_state_after_an_operator_has_deleted_it(writer):
+    store = store_with(o=TOMBSTONE | {"state": {}})
+    await repair.apply(store, "Order/o", repair.Repair("delete"), None, None)
     async with sweeping(store) as cluster:
         if writer == "call":
             await cluster.actor(Order, "o").ship("new")
@@ -173,8 +205,25 @@ async def test_sweep_between_a_read_and_a_save_costs_no_second_run_but_any_other
     assert store.document("Order/o")["state"] == {"address": "second"}
 
 
-async def test_copies_go_from_the_archive_of_an_actor_that_has_dropped_its_receipts():
-    store = store_with(o=SWEPT | {"state": {}, "deleted": THEN})
+async def test_save_that_is_repeated_after_a_sweep_still_fits_a_commit(caplog):
+    async def sweep_first(writes):
+        await sweeper.sweep(store, lambda: LATER)
+        return store.apply(writes)
+
+    kept = {f"key-{number}": [THEN + 1, "digest", json.dumps("x" * 10_000), None] for number in range(10)}
+    store = store_with(o=REUSED | {"keys": KEYS | {"receipts": KEYS["receipts"] | kept}})
+    async with sweeping(store) as cluster:
+        store.script = [store_commit(store), sweep_first]  # the first commit writes the archive
+        await cluster.actor(Order, "o").ship("x" * 500_000)
+    assert "another writer has changed it" not in caplog.text
+    assert all(sum(len(write.data or b"") for write in writes) <= MAX_COMMIT_BYTES for writes in store.commits)
+    stored = with_archive(store.document("Order/o"), store.records[archive_of("Order/o")])
+    assert stored["keys"]["receipts"].keys() >= kept.keys()
+
+
+@pytest.mark.parametrize("record_format", [1, 2])
+async def test_copies_go_from_the_archive_of_an_actor_that_has_dropped_its_receipts(record_format):
+    store = store_with(o=SWEPT | {"format": record_format, "state": {}, "deleted": THEN})
     store.put(archive_of("Order/o"), {"format": 1, "actor": "Order/o", "keys": KEYS, "slots": NEWER})
     await sweep(store)
     assert store.document(archive_of("Order/o")) == {"format": 1, "actor": "Order/o", "slots": NEWER}
@@ -227,7 +276,7 @@ async def test_only_expired_receipts_of_deleted_state_go():
     kept = {
         "alive": TOMBSTONE | {"state": {"address": SECRET}},
         "edited": {"state": {}, "format": 1, "schema": 1, "keys": KEYS},
-        "recent": SWEPT | {"slots": NEWER},
+        "recent": TOMBSTONE | {"slots": NEWER},
         "deleted-earlier": REUSED | {"deleted": THEN - 1},
         "own-field": TOMBSTONE | {"state": {"deleted": THEN}},
         "damaged": b'{"format":1,"state":nu',
