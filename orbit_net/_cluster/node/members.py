@@ -22,7 +22,9 @@ class Members:
         """Where others reach this node; empty before it listens."""
         self.peers = {NodeId(name, config.node.namespace): address for name, address in config.peers.items()}
         self._moved: dict[NodeId, str] = {}
-        """The last agreed addresses of ``peers``. They outlast a removal, after which a node finishes its work."""
+        """The last current addresses of ``peers``. They outlast a removal, after which a node finishes its work."""
+        self.unusable: dict[NodeId, str] = {}
+        """The agreed address of each member that this node reaches only at the one in ``peers``."""
         self.agreed: Callable[[], Collection[str]] = tuple
         """Returns the members that the cluster has agreed on. They replace ``[peers]``, unless there are none."""
         self.added: Callable[[], Mapping[NodeId, str]] = dict
@@ -41,7 +43,7 @@ class Members:
         added = self.added()
         for node, address in added.items():
             if node in self.peers and node != self._node_id:
-                self._moved[node] = address
+                self._moved[node] = self.peers[node] if self.unusable.get(node) == address else address
         return {self._node_id: self.address, **added, **self.peers, **self._moved}
 
     def other_addresses(self) -> list[str]:

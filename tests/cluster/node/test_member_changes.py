@@ -15,6 +15,7 @@ import pytest
 from anyio import to_thread
 
 from orbit_net._cluster.keyspace.member_list import number_of
+from orbit_net._cluster.node.peer_probe import peer_statuses
 from orbit_net.actors import Actor
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
@@ -336,3 +337,17 @@ async def test_address_of_another_member_is_accepted_with_a_warning(running, cap
         cluster.ports["c"] = cluster.ports["b"]
         await cluster.update("c")
         assert f"the members b, c have the same address {cluster.address('b')}" in caplog.text
+
+
+async def test_peer_keeps_its_own_address_of_a_member_until_the_agreed_one_works(running):
+    async with running() as cluster:
+        cluster.ports["c"] = cluster._unused.pop()
+        await cluster["c"].server.listen(cluster.address("c"))
+        cluster.firewall.block("b", cluster.ports["c"], "drop")
+        await cluster.update("c")
+        await anyio.sleep(LEASE)
+        source.set("b")
+        parts = cluster["b"]._parts
+        assert NodeId("c") in await peer_statuses(parts)
+        cluster.firewall.heal()
+        await eventually(lambda: parts.members.addresses()[NodeId("c")] == cluster.address("c"))

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from orbit_net.raft import RaftConsensus
 
 
-_log: Final = logging.getLogger("orbit_net.keyspace")
+_log: Final = logging.getLogger("orbit_net.raft")
 
 _CATCH_UP_TIMEOUT: Final = 60.0
 """Seconds that a new member may take to catch up before its promotion."""

@@ -16,6 +16,7 @@ from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._cluster.directory.etcd.keys import Keys
 from orbit_net._cluster.keyspace.services.protection import Protection
 from orbit_net._cluster.node.features import Feature
+from orbit_net._cluster.node.features.address_check import AddressCheck
 from orbit_net._cluster.node.features.raft_probe import CatchUp, RaftProbe
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
@@ -150,11 +151,12 @@ class RaftFeature(Feature):
         await self.raft.start(GrpcRaftTransport(self.raft.node_id, peers, request_timeout=silence, config=transport))
 
     def start(self, tasks: TaskOwner) -> None:
-        """Follow the leader's log, Raft's failure and the node's membership."""
+        """Follow the leader's log, Raft's failure, the node's membership and the members' addresses."""
         if self._keyspace is not None:
             self._keyspace.update_node_address(self.raft.node_id, self._parts.members.address)
         for task in (self._follow_leader, self._watch_failure, self._watch_membership):
             tasks.start_soon(task)
+        tasks.start_soon(AddressCheck(self._parts, self.raft).run)
 
     async def aclose(self) -> None:
         """Close the key space, then Raft."""
