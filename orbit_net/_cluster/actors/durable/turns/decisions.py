@@ -93,7 +93,12 @@ def after_failure(before: Document, header: Header, failure: InvocationFailure, 
 
 def has_changed(before: Document, after: Document) -> bool:
     """Return whether a method has changed the state or the reminders."""
-    return after is not before and (after.state != before.state or after.reminders != before.reminders)
+    if after is before:
+        return False
+    if after.state != before.state or after.reminders != before.reminders:
+        return True
+    # The state may have been deleted, and then given the same value again.
+    return after.state is not None and after.receipts.deleted != before.receipts.deleted
 
 
 def with_corrected_reminders(document: Document, now: int) -> Document:

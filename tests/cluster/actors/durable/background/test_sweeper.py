@@ -241,6 +241,16 @@ async def test_record_that_needs_its_archive_keeps_the_other_receipts():
     assert all(sum(len(write.data) for write in writes) <= MAX_COMMIT_BYTES for writes in store.commits)
 
 
+async def test_results_go_if_the_state_after_a_deletion_equals_that_before():
+    store = ScriptedStore()
+    async with sweeping(store) as cluster:
+        await cluster.actor(Order, "o", idempotency_key="first").ship(SECRET)
+        await cluster.actor(Order, "o").ship("closed")
+        await cluster.actor(Order, "o").close()
+        await anyio.sleep(25 * HOUR)
+    assert not has_secret(store)
+
+
 async def test_actor_that_stays_active_does_not_notice_the_sweep():
     store = ScriptedStore()
     async with sweeping(store) as cluster:
