@@ -48,16 +48,22 @@ class RunningCalls:
         """When the actor methods had finished that were running or queued at the start of the wait."""
         self._parts = parts
         self._server = server
+        self._awaited: set[ServerStream[Any, Any]] = set()
 
     def may_use_actors(self) -> bool:
         """Return whether there are both calls and actor types."""
         return bool(self._parts.actors.actors.addressable_types and self._calls())
+
+    def were_all_awaited(self) -> bool:
+        """Return whether each open call has had the whole time of :meth:`wait` to finish."""
+        return self._awaited.issuperset(self._calls())
 
     async def wait(self, limit: float) -> None:
         """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
         with anyio.move_on_after(limit):
             async with anyio.create_task_group() as tasks:
                 if not self._is_server_needed():
+                    self._awaited = set(self._calls())
                     tasks.start_soon(self._drain_server)
                     await _wait_while(self._calls, _ENDLESS_WAIT)
                     await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
@@ -67,7 +73,8 @@ class RunningCalls:
                 tasks.cancel_scope.cancel()
 
     async def _wait_while_serving(self) -> None:
-        finite = set(filter(_is_finite, self._independent_calls()))
+        self._awaited = set(self._independent_calls())
+        finite = set(filter(_is_finite, self._awaited))
         await _wait_while(self._independent_calls, _ENDLESS_WAIT)
         # Handing over to peers is quick, but a notice uses up the time that the default limits leave for it.
         is_time_short = self._has_hooks() or (self._has_peers() and self._parts.config.drain.notice > 0)
@@ -92,7 +99,7 @@ class RunningCalls:
         return [call for call in pool.calls if not is_essential(call.method) and call not in self._server._closers]
 
     def _independent_calls(self) -> list[ServerStream[Any, Any]]:
-        return [call for call in self._calls() if not call._watches_drain]
+        return [call for call in self._calls() if not _ends_with_server(call)]
 
     def _has_peers(self) -> bool:
         return any(info.id != self._parts.node_id for info in self._parts.directory.nodes)
@@ -117,9 +124,16 @@ class RunningCalls:
         return taken.issuperset(parts.actors.actors.addressable_types)
 
 
+def _is_stream(call: ServerStream[Any, Any]) -> bool:
+    return call._client_streaming or call._server_streaming
+
+
+def _ends_with_server(call: ServerStream[Any, Any]) -> bool:
+    return call._watches_drain or (call._polls_drain and _is_stream(call))
+
+
 def _is_finite(call: ServerStream[Any, Any]) -> bool:
-    is_unary = not (call._client_streaming or call._server_streaming)
-    return is_unary or call._deadline is not None or call._watches_drain
+    return not _is_stream(call) or call._deadline is not None or call._watches_drain
 
 
 async def _outlast(current: Callable[[], list[object]]) -> None:

@@ -47,6 +47,7 @@ class Shutdown:
         self.jobs: list[Job] = []
         self._parts = parts
         self._server = server
+        self._calls = RunningCalls(parts, server)
         self._readiness = readiness
         self._scope: anyio.CancelScope | None = None
         self._is_aborted = False
@@ -84,7 +85,7 @@ class Shutdown:
         Returns the seconds that this took, and those of them that count towards ``drain.calls``. The time until the
         running actor methods have finished counts towards ``drain.actors``.
         """
-        calls = RunningCalls(self._parts, self._server)
+        calls = self._calls
         if not calls.may_use_actors():
             return 0.0, 0.0
         limits = self._parts.config.drain
@@ -98,7 +99,6 @@ class Shutdown:
     async def _end_actors_and_calls(self, waited: float, used_by_calls: float) -> None:
         """Run the last steps, of whose time the handlers have already used ``waited`` seconds."""
         limits = self._parts.config.drain
-        for_calls = limits.calls - used_by_calls
         for_methods = limits.actors + limits.calls / 2 - waited
         for_actors = min(limits.actors, for_methods)
         end = anyio.current_time() + limits.actors + limits.calls - waited
@@ -110,6 +110,7 @@ class Shutdown:
         if not await self._step("actors", for_actors, self._parts.actors.drain):
             await self._step("slow actors", left(), lambda: self._evict(for_methods - for_actors))
         await self._step("peers", left(), self._wait_for_peers)
+        for_calls = limits.calls - used_by_calls if self._calls.were_all_awaited() else limits.calls
         await self._step("calls", inf, lambda: self._server.drain(min(for_calls, left() + reserve)))
 
     def abort(self) -> None:

@@ -115,6 +115,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
 
     # Class-level defaults: most calls never change them.
     _watches_drain = False
+    _polls_drain = False
     """Whether :meth:`on_drain` was called."""
     _limit: int | None = None
     _metadata: Metadata | None = None
@@ -230,6 +231,7 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
     @property
     def draining(self) -> bool:
         """Whether the server is shutting down gracefully."""
+        self._polls_drain = True
         return self._context.drain.started
 
     def on_drain(self, notify: Callable[[], None]) -> None:

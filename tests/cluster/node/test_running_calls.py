@@ -125,6 +125,38 @@ async def test_single_node_under_load_finishes_every_handler_that_it_starts(runn
         assert desk.results == ["2 1"] * desk.started
 
 
+async def test_call_that_arrives_late_in_the_wait_gets_the_whole_grace_period(running):
+    class PlainDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            note = await stream.recv_message()
+            await anyio.sleep(float(note.service))
+            await stream.send_message(note)
+
+    desk = PlainDesk()
+    async with running("a", "raft", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 26)
+        cluster["a"].leave()
+        await anyio.sleep(24)
+        await desk.call(cluster.address("a"), "Unary", 15)
+        assert desk.results == ["26", "15"]
+
+
+async def test_stream_that_polls_for_the_drain_does_not_delay_it(running):
+    class PollingDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            await within(60, lambda: stream.draining)
+            await stream.send_message(await stream.recv_message())
+
+    desk = PollingDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Stream", "done", actor=Saving)
+        with anyio.fail_after(4):
+            await cluster["a"].drain()
+        assert desk.results == ["done"]
+
+
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
     desk = Desk()
     async with running("abc", "raft", services=[desk]) as cluster:
