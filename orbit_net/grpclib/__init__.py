@@ -1,4 +1,4 @@
-"""The API of grpclib on top of orbit_net: existing code only changes its imports (docs/migration/grpclib.md).
+"""The API of grpclib on top of orbit_net: call :func:`install`, or change the imports (docs/migration/grpclib.md).
 
 Value types, such as ``Status``, are grpclib's own classes. Channels and servers are orbit_net's, under grpclib's names,
 so they run on asyncio and on trio. Code that grpclib's plugin has generated still imports grpclib, and works with these
@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 
 from grpclib import GRPCError, Status
 
-__all__ = ["GRPCError", "Status"]
+from orbit_net.grpclib._install import install
+
+__all__ = ["GRPCError", "Status", "install"]
 
 if not TYPE_CHECKING:  # type checkers would accept any name
 

@@ -43,7 +43,7 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
-import grpclib.client
+from grpclib.client import Channel as GrpclibChannel
 
 from orbit_net import client
 from orbit_net._base.aio.backend import running_loop
@@ -177,7 +177,7 @@ class HookedChannel(client.Channel):
 def check_bases(kind: type, ours: type) -> None:
     """Raise :class:`ConfigurationError` if ``ours`` hides an override in a later base class of ``kind``."""
     for base in kind.__mro__[kind.__mro__.index(ours) + 1 :]:
-        is_subclass = issubclass(base, grpclib.client.Channel) and base is not grpclib.client.Channel
+        is_subclass = issubclass(base, GrpclibChannel) and base is not GrpclibChannel
         if is_subclass and vars(base).keys() & {"__connect__", "_create_connection", "_protocol_factory"}:
             raise ConfigurationError(
                 f"{base.__name__} has a connecting override that would be skipped: list it first in {kind.__name__}"

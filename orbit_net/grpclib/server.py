@@ -77,6 +77,8 @@ class Server(grpclib.server.Server):
     shielded scope. Duplicate method paths and invalid services raise :class:`~orbit_net.errors.ConfigurationError`.
     """
 
+    _handlers_class = Handlers
+
     def __init__(
         self,
         handlers: Collection[Any],
@@ -89,7 +91,7 @@ class Server(grpclib.server.Server):
     ) -> None:
         if loop is not None:
             warnings.warn("loop has no effect: the server uses the loop that runs", DeprecationWarning, stacklevel=2)
-        running = Handlers(cleanup)
+        running = self._handlers_class(cleanup)
         made = server.Server(
             handlers,
             codec=codec,

@@ -9,7 +9,6 @@ from orbit_net.grpclib._forwarding import other_names
 from orbit_net.grpclib.client import Channel
 from orbit_net.grpclib.config import channel_settings, server_settings
 from orbit_net.grpclib.encoding.proto import status_details_codec as details_codec
-from orbit_net.grpclib.handlers import Handlers
 from orbit_net.grpclib.server import CLEANUP, Server
 
 if TYPE_CHECKING:
@@ -27,13 +26,16 @@ class ChannelFor(testing.ChannelFor):
     The attribute ``_server`` is the server, for use with ``grpclib.events.listen``.
     """
 
+    _channel_class = Channel
+    _server_class = Server
+
     def __init__(
         self,
         services: Collection[Any],
         codec: CodecBase | None = None,
         status_details_codec: StatusDetailsCodecBase | None = None,
     ) -> None:
-        running = Handlers(CLEANUP)
+        running = self._server_class._handlers_class(CLEANUP)  # noqa: SLF001 - not public
         super().__init__(
             services,
             codec,
@@ -42,11 +44,11 @@ class ChannelFor(testing.ChannelFor):
             server_settings=server_settings(None),
             server_interceptors=[running],
         )
-        self._server = Server.over(self.server, running)
+        self._server = self._server_class.over(self.server, running)
 
     async def open(self) -> Channel:  # type: ignore[override]
         """Open the in-memory server and the channel, and return the channel."""
-        return Channel.over(await super().open())
+        return self._channel_class.over(await super().open())
 
     async def __aenter__(self) -> Channel:  # type: ignore[override]
         return cast("Channel", await super().__aenter__())

@@ -75,6 +75,7 @@ class Responder(Hooked, Generic[Reply]):
     _trailing: Sequence[Field] = ()
     _headers_sent = _trailers_sent = _dispatching_trailers = False
     _early = ""
+    _cancel_code = ErrorCodes.CANCEL
     _on_finished: Callable[[], None] | None = None  # for a call that outlives its handler, in the grpclib adapter
     _headers_lock: anyio.Lock | None = None
     _sent = 0
@@ -419,7 +420,7 @@ class Responder(Hooked, Generic[Reply]):
         """Reset the call: the client sees CANCELLED and no trailers. Does not wait."""
         self._context.timers.check_home("a call")
         self._trailers_sent = True
-        self._stream.reset(ErrorCodes.CANCEL)
+        self._stream.reset(self._cancel_code)
         if self._on_finished is not None:
             self._on_finished()
 

@@ -1,0 +1,68 @@
+"""The classes that ``install()`` puts into grpclib's modules: the adapter's, with grpclib's errors and deadlines."""
+# ruff: noqa: SLF001 - the differences from the adapter are not public options
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import grpclib.client
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+from h2.errors import ErrorCodes
+
+from orbit_net._rpc.deadline import detached, inherited_deadline
+from orbit_net._rpc.server.request import not_found
+from orbit_net.grpclib import client, handlers, server, testing
+from orbit_net.grpclib._translation import TranslatedStream
+from orbit_net.grpclib.server import Stream
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from orbit_net.server import ServerStream
+
+__all__ = ["Channel", "ChannelFor", "Server", "Stream"]
+
+
+class Channel(client.Channel):
+    """``grpclib.client.Channel`` on orbit_net."""
+
+    def request(self, *args: Any, **options: Any) -> TranslatedStream:
+        """Return a call, to be entered with ``async with``. It inherits no deadline."""
+        if inherited_deadline.get() is None:  # hot path: detached() costs several function calls
+            call: Any = super().request(*args, **options)
+        else:
+            with detached():
+                call = super().request(*args, **options)
+        return TranslatedStream(call, None if self._path else (self._host, self._port))
+
+    def _assigned_user_agent(self) -> str:
+        return str(vars(grpclib.client)["USER_AGENT"])
+
+    def __repr__(self) -> str:
+        return f"Channel({self._host!r}, {self._port!r}, ..., path={self._path!r})"
+
+
+class _Handlers(handlers.Handlers):
+    async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
+        inherited_deadline.set(None)
+        call._cancel_code = ErrorCodes.NO_ERROR
+        try:
+            await super().__call__(call, proceed)
+        except GRPCError as error:
+            if getattr(error, "message", None) == not_found(call.method):
+                raise GRPCError(Status.UNIMPLEMENTED, "Method not found") from None
+            raise
+
+
+class Server(server.Server):
+    """``grpclib.server.Server`` on orbit_net."""
+
+    _handlers_class = _Handlers
+
+
+class ChannelFor(testing.ChannelFor):
+    """``grpclib.testing.ChannelFor`` on orbit_net."""
+
+    _channel_class = Channel
+    _server_class = Server
