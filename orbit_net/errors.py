@@ -189,6 +189,8 @@ class NetworkError(OrbitError, ConnectionError, StreamTerminatedError):
 class ConnectError(NetworkError):
     """No connection to the target could be made."""
 
+    _was_accepted = False  # the peer accepted the byte stream, but HTTP/2 did not start on it
+
 
 class ConnectionLost(NetworkError):
     """An open connection ended while it was in use."""

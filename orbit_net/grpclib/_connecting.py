@@ -39,6 +39,7 @@ An example
 
 from __future__ import annotations
 
+import weakref
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
@@ -71,7 +72,7 @@ class HookedChannel(client.Channel):
     """A native channel that gets its connections from the overrides of ``owner``, which also do the TLS handshake."""
 
     def __init__(self, owner: Channel, target: str, **options: Any) -> None:
-        self._adapter = owner
+        self._adapter: Channel = weakref.proxy(owner)  # see _release.py
         self._lock = anyio.Lock()
         self._is_secure = owner._ssl is not None
         self._taken: Link | None = None

@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 
 _REPLACED: Final = {
     "grpclib.client": ("_installed", ["Channel"]),
-    "grpclib.server": ("_installed", ["Server", "Stream"]),
+    "grpclib.server": ("_installed", ["Server"]),
     "grpclib.testing": ("_installed", ["ChannelFor"]),
     "grpclib.utils": ("utils", ["graceful_exit"]),
     "grpclib.health.check": ("health.check", ["CheckBase", "ServiceCheck", "ServiceStatus"]),
-    "grpclib.health.service": ("health.service", ["OVERALL", "Health"]),
+    "grpclib.health.service": ("health.service", ["Health"]),
 }
-"""For each module of grpclib: the module of this package that has the replacements, and their names."""
+"""For each module of grpclib: the module of this package that has the replacements, and their names.
+
+Names that grpclib's own classes look up, such as ``Stream``, must stay: those classes may have been imported already.
+"""
 
 
 def install() -> None:
@@ -44,7 +47,6 @@ def install() -> None:
     for name in _REPLACED:
         if name in sys.modules:
             originals |= _replace_names(sys.modules[name])
-    originals.pop("Stream", None)  # programs import it for annotations
     missed = sorted({*_imports_of(originals), *_subclasses_of(originals), *_instances()})
     if missed:
         warnings.warn(

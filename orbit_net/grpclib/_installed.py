@@ -11,17 +11,16 @@ from grpclib.exceptions import GRPCError
 from h2.errors import ErrorCodes
 
 from orbit_net._rpc.deadline import detached, inherited_deadline
-from orbit_net._rpc.server.request import not_found
+from orbit_net._rpc.server.request import NO_HANDLER
 from orbit_net.grpclib import client, handlers, server, testing
 from orbit_net.grpclib._translation import TranslatedStream
-from orbit_net.grpclib.server import Stream
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net.server import ServerStream
 
-__all__ = ["Channel", "ChannelFor", "Server", "Stream"]
+__all__ = ["Channel", "ChannelFor", "Server"]
 
 
 class Channel(client.Channel):
@@ -44,15 +43,14 @@ class Channel(client.Channel):
 
 
 class _Handlers(handlers.Handlers):
+    _sees_unknown_methods = True
+
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         inherited_deadline.set(None)
         call._cancel_code = ErrorCodes.NO_ERROR
-        try:
-            await super().__call__(call, proceed)
-        except GRPCError as error:
-            if getattr(error, "message", None) == not_found(call.method):
-                raise GRPCError(Status.UNIMPLEMENTED, "Method not found") from None
-            raise
+        if call._handler is NO_HANDLER:
+            raise GRPCError(Status.UNIMPLEMENTED, "Method not found")
+        await super().__call__(call, proceed)
 
 
 class Server(server.Server):

@@ -41,7 +41,7 @@ from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import (
     CodecError,
-    ConnectionLost,
+    ConnectError,
     LocalProtocolError,
     MessageTypeError,
     NetworkError,
@@ -252,13 +252,14 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
 
     def _connect_error(self, error: NetworkError) -> Exception:
         # grpclib does not wait for the server's SETTINGS, so a failure at that stage is one of an open call.
-        if any(isinstance(cause, (ConnectionLost, RemoteProtocolError)) for cause in _causes(error)):
+        if isinstance(error, ConnectError) and error._was_accepted:
             return StreamTerminatedError("Connection lost")
         found = system_error(error)
         if isinstance(found, OrbitError):
             if self._is_channel_closed():
                 return StreamTerminatedError("Connection closed")
-            return ConnectionError(str(found))
+            kind = TimeoutError if isinstance(error.__context__, TimeoutError) else ConnectionError
+            return kind(str(found))
         if isinstance(found, OSError) and found.errno in _UNREACHABLE and self._address is not None:
             return OSError(found.errno, f"Connect call failed {self._address}")
         return found

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.config import Configuration
 
-from orbit_net._rpc.http2 import KeepaliveSettings, PeerTimeoutSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2 import PeerTimeoutSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2.keepalive import LimitedKeepalive
 from orbit_net._rpc.http2.settings import DefaultSize
 from orbit_net.client import BackoffPolicy, ChannelSettings
 from orbit_net.grpclib._forwarding import other_names
@@ -33,10 +34,12 @@ def channel_settings(config: Configuration | None, authority: str | None = None)
         connection_window=_window(config, "http2_connection_window_size"),
         authority=authority,
         backoff=BackoffPolicy(on_demand=0.0),
-        keepalive=KeepaliveSettings(
+        keepalive=LimitedKeepalive(
             time=private["keepalive_time"],
             timeout=private["keepalive_timeout"],
             permit_without_calls=private["keepalive_permit_without_calls"],
+            min_interval=private["http2_min_sent_ping_interval_without_data"] or 0.0,
+            max_without_data=private["http2_max_pings_without_data"] or 0,
         ),
     )
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 import anyio
+from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import RpcError
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Handlers"]
 
+_CLOSED: Final = "the server is shutting down"
+
 
 class Handlers:
     """A server interceptor that gives handlers grpclib's error semantics, and can cancel them all.
@@ -25,6 +28,8 @@ class Handlers:
     ``ServerSettings.cleanup_timeout``.
     """
 
+    _sees_unknown_methods = False
+
     def __init__(self, cleanup: float) -> None:
         self._cleanup = cleanup
         self._running: dict[ServerStream[Any, Any], None] = {}
@@ -32,9 +37,13 @@ class Handlers:
         """The result of ``_admit`` for each connection."""
         self._admit: Callable[[], object] | None = None
         """Called before the first handler of each connection. If it raises, the call fails."""
+        self._closer: ServerStream[Any, Any] | None = None
+        """The call whose handler has closed the server. Its connection stays open for the reply."""
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         """Run the handler of a call."""
+        if self._closer is not None:
+            raise GRPCError(Status.UNAVAILABLE, _CLOSED)
         if self._admit is not None and (connection := call._stream.connection) not in self._admitted:  # noqa: SLF001
             self._admitted[connection] = self._admit()
         call._runner.cleanup_timeout = self._cleanup  # noqa: SLF001
@@ -52,6 +61,14 @@ class Handlers:
         """Cancel all running handlers. Does not wait."""
         for call in self._running:
             call._runner.cancel(call)  # noqa: SLF001
+
+    def _cancel_others(self, closer: ServerStream[Any, Any]) -> None:
+        """Fail all calls but ``closer``, and those that arrive later."""
+        self._closer = closer
+        for call in list(self._running):
+            if call is not closer:
+                call._try_trailers(Status.UNAVAILABLE, _CLOSED)  # noqa: SLF001
+                call._runner.cancel(call)  # noqa: SLF001
 
 
 async def _keep_open(call: ServerStream[Any, Any]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import warnings
+from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -96,7 +97,7 @@ class Server(grpclib.server.Server):
             handlers,
             codec=codec,
             status_details_codec=details_codec(codec, status_details_codec),
-            settings=server_settings(config),
+            settings=replace(server_settings(config), hide_methods=running._sees_unknown_methods),  # noqa: SLF001
             interceptors=[running],
         )
         self._take(made, running)
@@ -206,10 +207,17 @@ class Server(grpclib.server.Server):
     def close(self) -> None:
         """Stop immediately: send GOAWAY and cancel all handlers. Does not wait, so a callback may call it.
 
-        Raises :class:`RuntimeError` before :meth:`start`.
+        A handler that calls this gets up to 2 s to finish and deliver its reply. Raises :class:`RuntimeError` before
+        :meth:`start`.
         """
-        self._started().close()
-        self._running.cancel()
+        served = self._started()
+        if self._running._closer is not None:  # noqa: SLF001 - not public
+            return
+        if (own := served._close_after_own_reply(self._running.cancel)) is not None:  # noqa: SLF001
+            self._running._cancel_others(own)  # noqa: SLF001
+        else:
+            served.close()
+            self._running.cancel()
 
     async def wait_closed(self) -> None:
         """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""

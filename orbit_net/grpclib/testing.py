@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_net import testing
@@ -41,7 +42,7 @@ class ChannelFor(testing.ChannelFor):
             codec,
             details_codec(codec, status_details_codec),
             settings=channel_settings(None),
-            server_settings=server_settings(None),
+            server_settings=replace(server_settings(None), hide_methods=running._sees_unknown_methods),  # noqa: SLF001
             server_interceptors=[running],
         )
         self._server = self._server_class.over(self.server, running)

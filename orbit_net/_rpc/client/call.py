@@ -95,6 +95,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
     _unhooked: tuple[bytes, int] | None = None  # a response whose receive was cancelled, and the count before it
     _reading: Reading | None = None  # the progress of decoding that response, or the one that is being received
     _senders: Senders | None = None
+    _adapter: object = None  # a grpclib channel, which closes when it is dropped: kept alive until the call is closed
+    _dispatch: object = None  # that channel's listeners, to which the hooks refer only weakly
 
     def __init__(
         self,
@@ -834,6 +836,8 @@ class ClientStream(Hooked, Generic[Request, Reply]):
         try:
             call.close()
         finally:
+            if self._adapter is not None:
+                self._adapter = None
             if recorder is not None:
                 recorder.end()
 

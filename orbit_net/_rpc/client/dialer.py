@@ -281,5 +281,8 @@ class Dialer:
     def _refusal(self, connection: ClientConnection) -> ConnectError:
         if connection.error is None:
             reason = "the server is going away" if connection.going_away else "the connection was closed"
-            return ClosedBeforeUse(f"no gRPC connection to {self._name}: {reason}")
-        return ConnectError(f"no gRPC connection to {self._name}: {connection.error}")
+            error: ConnectError = ClosedBeforeUse(f"no gRPC connection to {self._name}: {reason}")
+        else:
+            error = ConnectError(f"no gRPC connection to {self._name}: {connection.error}")
+        error._was_accepted = True  # noqa: SLF001 - not public
+        return error

@@ -71,6 +71,19 @@ class PacedKeepalive(KeepaliveSettings):
     awaited_until: Callable[[], float] | None = field(default=None, repr=False, compare=False)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LimitedKeepalive(KeepaliveSettings):
+    """The keepalive of a client with grpclib's limits on pings.
+
+    Args:
+        min_interval: The least time between two pings.
+        max_without_data: The most pings after the client last sent headers or a message; 0 for no limit.
+    """
+
+    min_interval: float = 0.0
+    max_without_data: int = 0
+
+
 @set_module("orbit_net.server")
 @dataclass(frozen=True, slots=True)
 class ServerKeepaliveSettings:
@@ -119,12 +132,13 @@ class Keepalive:
     With ``without_calls``, connections without open calls are pinged too.
     """
 
-    __slots__ = ("_ping_sent_at", "interval", "timeout", "without_calls")
+    __slots__ = ("_ping_sent_at", "interval", "not_before", "timeout", "without_calls")
 
     def __init__(self, interval: float, timeout: float, *, without_calls: bool) -> None:
         self.interval = interval
         self.timeout = timeout
         self.without_calls = without_calls
+        self.not_before = -_NEVER  # the earliest time for the next ping
         self._ping_sent_at: float | None = None
 
     def due(self, last_read: float, *, calls: bool) -> float:
@@ -133,7 +147,7 @@ class Keepalive:
         # ping's own timestamp came after it.
         if self._ping_sent_at is not None and last_read < self._ping_sent_at:
             return self._ping_sent_at + self.timeout
-        return last_read + self.interval if calls or self.without_calls else _NEVER
+        return max(last_read + self.interval, self.not_before) if calls or self.without_calls else _NEVER
 
     def act(self, now: float, last_read: float, *, calls: bool) -> KeepaliveAction:
         """Return the action that the caller must take at ``now``."""
@@ -176,6 +190,33 @@ class KeepalivePacer:
             if (until := settings.awaited_until()) > now:
                 keepalive.timeout = until - self._pinged_at
                 return KeepaliveAction.NOTHING
+        return action
+
+
+class PingLimiter:
+    """Applies a :class:`LimitedKeepalive` to a :class:`Keepalive`, by postponing its pings."""
+
+    __slots__ = ("_keepalive", "_pings", "_sent", "_settings")
+
+    def __init__(self, keepalive: Keepalive, settings: LimitedKeepalive) -> None:
+        self._keepalive = keepalive
+        self._settings = settings
+        self._pings = 0
+        self._sent = 0
+
+    def act(self, now: float, last_read: float, *, calls: bool, sent: int) -> KeepaliveAction:
+        """Like :meth:`Keepalive.act`. ``sent`` counts the requests and messages that the client has sent."""
+        keepalive = self._keepalive
+        if sent != self._sent:
+            self._sent = sent
+            self._pings = 0
+        if 0 < self._settings.max_without_data <= self._pings:
+            # Sending a message does not wake the timers, so check again later.
+            keepalive.not_before = max(keepalive.not_before, now + keepalive.interval)
+        action = keepalive.act(now, last_read, calls=calls)
+        if action is KeepaliveAction.PING:
+            self._pings += 1
+            keepalive.not_before = now + self._settings.min_interval
         return action
 
 

@@ -211,6 +211,7 @@ _ALWAYS_QUICK: Final = 4_096
 """Bytes of input that take only milliseconds, whatever frames they hold. More are processed against the clock."""
 _NOTED_TOGETHER: Final = 16_384
 """Bytes of input that are reported to the budget of memory together, so that a small call costs it nothing."""
+_ECHO_PING: Final = b"orbitech"
 _NO_TIMEOUTS: Final = UpkeepSettings(patience=PeerTimeoutSettings(inf, inf, inf, inf))
 
 
@@ -238,6 +239,8 @@ class Connection:
         on_request: Called with each new stream, on a server. Must not block.
         on_change: Called when SETTINGS or GOAWAY arrive, a stream is freed or the connection ends. Must not block.
     """
+
+    _awaits_echo = False
 
     def __init__(
         self,
@@ -284,7 +287,7 @@ class Connection:
         self._ending = False
         self._is_cancelled: Callable[[], int] = int
         self._reading = self._writing = True
-        self._ended = Signal()  # set when the reader, the writer or the connection ends
+        self._ended = Signal()  # set when the reader, the writer, a round trip or the connection ends
         self._read_scope = anyio.CancelScope()
         self._fair_queue = current_fair_queue()
 
@@ -393,6 +396,14 @@ class Connection:
     async def wait_closed(self) -> None:
         """Wait until the connection has ended. Its byte stream may still be closing."""
         while not self.closed:
+            await self._ended.wait()
+
+    async def _round_trip(self) -> None:
+        """Wait until the peer has read what was written so far, or the connection has ended."""
+        self._awaits_echo = True
+        self.wire.ping(_ECHO_PING)
+        self.wake_writer()
+        while self._awaits_echo and not self.closed:
             await self._ended.wait()
 
     def drain(self, reason: bytes = b"") -> None:
@@ -646,6 +657,9 @@ class Connection:
 
     def on_ping_acknowledged(self, opaque: bytes) -> None:
         """Handle the acknowledgement of one of our PINGs."""
+        if opaque == _ECHO_PING:
+            self._awaits_echo = False
+            self._ended.set()
         if self._timers is not None:
             self._timers.on_ping_acknowledged(opaque, self.wire.guard.now)
             self.flush()

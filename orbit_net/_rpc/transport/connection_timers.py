@@ -19,7 +19,7 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
-from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, KeepaliveSettings, PacedKeepalive
+from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, KeepaliveSettings, LimitedKeepalive, PacedKeepalive, PingLimiter
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
 from orbit_net._rpc.http2.progress import confirm_reading
 
@@ -101,6 +101,7 @@ class ConnectionTimers:
         self._keepalive = Keepalive(keepalive.interval, keepalive.timeout, without_calls=without_calls)
         self._ping_interval = keepalive.interval
         self._pacer = KeepalivePacer(self._keepalive, keepalive) if isinstance(keepalive, PacedKeepalive) else None
+        self._limiter = PingLimiter(self._keepalive, keepalive) if isinstance(keepalive, LimitedKeepalive) else None
         self._age = ConnectionAge(settings.life, born=born, chance=chance)
         self._peer_timeouts = PeerTimeouts(wire, settings.patience, born=born, budget=stalls)
         self.delivery = delivery
@@ -266,7 +267,10 @@ class ConnectionTimers:
 
     def _keep_alive(self, now: float, *, calls: bool) -> None:
         keepalive = self._keepalive
-        if self._pacer is None:
+        if self._limiter is not None:
+            sent = self._wire.counters.opened + self._wire.counters.messages_sent
+            action = self._limiter.act(now, self._alive_at, calls=calls, sent=sent)
+        elif self._pacer is None:
             action = keepalive.act(now, self._alive_at, calls=calls)
         else:
             is_host_up = self.delivery.is_tcp and self.delivery.is_reachable

@@ -73,6 +73,7 @@ class Writer:
         "_wire",
         "handed",
         "heard",
+        "is_blocked",
         "new_event",
         "stopping",
         "writes",
@@ -85,6 +86,7 @@ class Writer:
         """Creates the event that a receiver waits on. Once the writer runs, it is the backend's native one."""
         self.handed = 0
         self.stopping = False
+        self.is_blocked = False  # the task is waiting for the transport to take bytes
         self.writes = 0
         self._wire = wire
         self._transport = transport
@@ -175,12 +177,16 @@ class Writer:
         while True:
             self._part = 0
             if send_now is not None:
+                self.is_blocked = True
                 await transport.flush()  # type: ignore[attr-defined]
+                self.is_blocked = False
             # One bounded batch at a time: load makes batches fuller, and a control frame waits for at most one.
             pieces = self._take()
             if pieces:
                 if send_now is None:
+                    self.is_blocked = True
                     await transport.send(b"".join(pieces))
+                    self.is_blocked = False
                 else:
                     send_now(pieces)
             elif self.stopping or wire.state.drained:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import warnings
 from abc import ABC, abstractmethod
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -33,7 +34,10 @@ class CheckBase(ABC):
         if loop is not None:
             warnings.warn("loop has no effect: a check uses the loop that runs", DeprecationWarning, stacklevel=3)
         self._value: bool | None = None
-        self._observers: list[Callable[[], None]] = []
+
+    @cached_property
+    def _observers(self) -> list[Callable[[], None]]:
+        return []  # not in the constructor, which a subclass written for grpclib does not call
 
     def __status__(self) -> bool | None:
         """Return the last result."""
@@ -46,6 +50,16 @@ class CheckBase(ABC):
     async def poll(self) -> None:
         """Keep the health result current: run a periodic check until cancelled, or any other check once."""
         await self.__check__()
+        if hasattr(self, "__subscribe__") and hasattr(self, "__unsubscribe__"):  # a subclass written for grpclib
+            changed = await self.__subscribe__()
+            try:
+                while True:
+                    self._notify_observers()
+                    await changed.wait()
+                    changed.clear()
+            finally:
+                with anyio.move_on_after(DEFAULT_CHECK_TIMEOUT, shield=True):
+                    await self.__unsubscribe__(changed)
 
     def observe(self, observer: Callable[[], None]) -> None:
         """Call ``observer()`` whenever the result of this health check changes. It must not block."""
@@ -56,9 +70,12 @@ class CheckBase(ABC):
         changed = value is not self._value
         self._value = value
         if changed:
-            for observer in self._observers:
-                observer()
+            self._notify_observers()
         return changed
+
+    def _notify_observers(self) -> None:
+        for observer in self._observers:
+            observer()
 
 
 class ServiceStatus(CheckBase):

@@ -55,7 +55,8 @@ class Health(GrpcHealthService):
 
     def __init__(self, checks: Mapping[Any, Collection[CheckBase]] | None = None) -> None:
         checks = dict(checks or {})
-        checks.setdefault(OVERALL, list(chain.from_iterable(checks.values())))
+        if health.OVERALL not in map(_name_of, checks):  # by name, since the key may be grpclib's own OVERALL
+            checks[OVERALL] = list(chain.from_iterable(checks.values()))
         self._checks = {_name_of(service): tuple(dict.fromkeys(its)) for service, its in checks.items()}
         self._known = HealthRegistry()
         super().__init__(self._known)
@@ -71,6 +72,7 @@ class Health(GrpcHealthService):
         """Run those of a service's health checks whose cached result has expired, and return its serving status."""
         for check in self._checks.get(request.service, ()):
             await check.__check__()
+        self._refresh()  # a program's own class of check notifies no observers
         return await super().check(request)
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:

@@ -104,7 +104,8 @@ class _SelectorWaiter:
     def _unregister(self) -> None:
         if self._watching:
             self._watching = False
-            self._loop.remove_reader(self._number)
+            if self._socket.fileno() == self._number:  # once it is closed, another socket may have its number
+                self._loop.remove_reader(self._number)
 
     def close(self) -> None:
         self._unregister()
