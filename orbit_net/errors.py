@@ -190,6 +190,11 @@ class ConnectError(NetworkError):
     """No connection to the target could be made."""
 
     _was_accepted = False  # the peer accepted the byte stream, but HTTP/2 did not start on it
+    _system_error: Exception | None = None  # what a plain socket would have raised, if that is not the cause
+
+    def _instead_of(self, system_error: Exception | None) -> Self:
+        self._system_error = system_error
+        return self
 
 
 class ConnectionLost(NetworkError):

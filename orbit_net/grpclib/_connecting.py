@@ -197,15 +197,15 @@ def checked(protocol: Any, hook: str) -> Link:
     )
 
 
-async def wait_connected(channel: client.Channel) -> None:
-    """Make one connection attempt unless the channel is connected, and raise its error."""
+async def wait_connected(channel: client.Channel, convert: Callable[[Exception], Exception]) -> None:
+    """Make one connection attempt unless the channel is connected, and raise ``convert`` of its error."""
     channel.connect_now()
     while (state := channel.state) is not Connectivity.READY:
         if state is Connectivity.SHUTDOWN:
             raise _closed()
         if state is not Connectivity.CONNECTING:
             error = channel.transport.last_error or ConnectError(f"the connection to {channel.target} was closed")
-            raise system_error(error) from error
+            raise convert(error) from error
         await channel.wait_for_state_change(state)
 
 

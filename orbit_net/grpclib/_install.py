@@ -46,7 +46,7 @@ def install() -> None:
     originals: dict[str, object] = {}
     for name in _REPLACED:
         if name in sys.modules:
-            originals |= _replace_names(sys.modules[name])
+            originals |= _replace_names(name)
     missed = sorted({*_imports_of(originals), *_subclasses_of(originals), *_instances()})
     if missed:
         warnings.warn(
@@ -57,13 +57,13 @@ def install() -> None:
         )
 
 
-def _replace_names(module: ModuleType) -> dict[str, object]:
+def _replace_names(module: str) -> dict[str, object]:
     """Replace the names in one of grpclib's modules, and return their former values."""
-    source, names = _REPLACED[module.__name__]
+    source, names = _REPLACED[module]
     ours = import_module(f"orbit_net.grpclib.{source}")
-    originals = {name: getattr(module, name) for name in names}
+    originals = {name: getattr(sys.modules[module], name) for name in names}
     for name in names:
-        setattr(module, name, getattr(ours, name))
+        setattr(sys.modules[module], name, getattr(ours, name))
     return originals
 
 
@@ -89,7 +89,7 @@ class _Loader:
 
     def exec_module(self, module: ModuleType) -> None:
         self._loader.exec_module(module)
-        _replace_names(module)
+        _replace_names(module.__name__)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._loader, name)

@@ -13,7 +13,7 @@ from h2.errors import ErrorCodes
 from orbit_net._rpc.deadline import detached, inherited_deadline
 from orbit_net._rpc.server.request import NO_HANDLER
 from orbit_net.grpclib import client, handlers, server, testing
-from orbit_net.grpclib._translation import TranslatedStream
+from orbit_net.grpclib._translation import TranslatedStream, connect_error
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -34,6 +34,9 @@ class Channel(client.Channel):
             with detached():
                 call = super().request(*args, **options)
         return TranslatedStream(call, None if self._path else (self._host, self._port))
+
+    def _translate_connect_error(self, error: Exception) -> Exception:
+        return connect_error(error, None if self._path else (self._host, self._port))
 
     def _assigned_user_agent(self) -> str:
         return str(vars(grpclib.client)["USER_AGENT"])

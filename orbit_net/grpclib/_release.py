@@ -49,7 +49,7 @@ class Closer:
     """Closes a native channel that was opened on the running event loop, whatever becomes of that loop."""
 
     def __init__(self, channel: Channel) -> None:
-        self._channel = channel
+        self.channel = channel
         self._backend = current_backend()
         loop = running_loop()
         self._asyncio: Any = loop if hasattr(loop, "is_running") else None
@@ -78,12 +78,12 @@ class Closer:
 
     def _close_in_loop(self) -> None:
         with suppress(RuntimeError):  # trio's main task has ended
-            self._channel.close()
+            self.channel.close()
         if self._asyncio is not None:
             self._asyncio.call_soon(self._close_sockets)  # after the writer's turn, in which it sends GOAWAY
 
     def _close_sockets(self) -> None:
-        for subchannel in self._channel.transport.subchannels:
+        for subchannel in self.channel.transport.subchannels:
             for connection in subchannel.connections:
                 # The socket may be closed, or belong to an asyncio transport or a proactor, which then closes it.
                 with suppress(OSError, RuntimeError, TypeError, ValueError):
@@ -92,7 +92,7 @@ class Closer:
 
     def _close_socket(self, connection: Connection) -> None:
         loop = self._asyncio
-        raw = connection.attributes.extra(SocketAttribute.raw_socket, None)
+        raw: Any = connection.attributes.extra(SocketAttribute.raw_socket, None)
         if raw is None:
             return
         if not loop.is_running():

@@ -24,6 +24,7 @@ Stubs that use a call without ``async with`` have no exit, so they get a status 
 from __future__ import annotations
 
 import errno
+import ssl
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -59,7 +60,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.stream import AttemptStream
     from orbit_net.client import ClientStream
 
-__all__ = ["TranslatedStream"]
+__all__ = ["TranslatedStream", "connect_error"]
 
 _DEADLINE: Final = "Deadline exceeded"
 _UNREACHABLE: Final = frozenset({errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ETIMEDOUT})
@@ -111,7 +112,7 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
 
     async def recv_initial_metadata(self) -> None:
         """Wait for the response headers."""
-        await self._run(self._native.recv_initial_metadata())
+        await self._receive_metadata(self._native.recv_initial_metadata())
 
     async def recv_message(self) -> Any:
         """Return the next response message, or None after the last, whatever status follows it."""
@@ -122,15 +123,18 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
             if stream is not None and self._is_in_block:
                 if self._has_raised_status or _is_ok(stream):
                     return None
-                if self._end_done and stream.headers is not None and http_fault(stream.headers) is None:
+                if self._end_done and stream.headers is not None and _not_grpc(stream) is None:
                     self._at_exit = self._translated(error)
                     return None
             raise self._raised_now(error) from error.__cause__
 
     async def recv_trailing_metadata(self) -> None:
         """Wait for the trailers, and raise their status unless it is OK."""
+        await self._receive_metadata(self._native.recv_trailing_metadata())
+
+    async def _receive_metadata(self, operation: Awaitable[None]) -> None:
         try:
-            await self._native.recv_trailing_metadata()
+            await operation
         except OrbitError as error:
             stream = self._answered_stream(error)
             if stream is None or not (self._has_raised_status or _is_ok(stream)):
@@ -239,30 +243,46 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
 
     def _termination(self, failure: Failure) -> str:
         connection = getattr(self._native._call.stream, "connection", None)
-        if self._is_channel_closed() or connection is None or failure.status is Status.CANCELLED:
+        if connection is None or failure.status is Status.CANCELLED:
             return "Connection closed"
-        if connection.counters.goaway is not None:
-            return f"Received GOAWAY frame, closing connection; error_code: {connection.counters.goaway:d}"
-        if failure.status is Status.INTERNAL or isinstance(connection.error, RemoteProtocolError):
+        if failure.status is Status.INTERNAL and connection.error is None:
             return "Protocol error"
+        # grpclib overwrites the reason when its transport has closed. Only with TLS does a waiting call run earlier.
+        if self._native.secure:
+            if self._is_channel_closed():
+                return "Connection closed"
+            if connection.counters.goaway is not None:
+                return f"Received GOAWAY frame, closing connection; error_code: {connection.counters.goaway:d}"
+            if isinstance(connection.error, RemoteProtocolError):
+                return "Protocol error"
         return "Connection lost"
 
     def _is_channel_closed(self) -> bool:
         return getattr(self._native._context.transport, "state", None) is Connectivity.SHUTDOWN
 
     def _connect_error(self, error: NetworkError) -> Exception:
-        # grpclib does not wait for the server's SETTINGS, so a failure at that stage is one of an open call.
-        if isinstance(error, ConnectError) and error._was_accepted:
-            return StreamTerminatedError("Connection lost")
-        found = system_error(error)
-        if isinstance(found, OrbitError):
-            if self._is_channel_closed():
-                return StreamTerminatedError("Connection closed")
-            kind = TimeoutError if isinstance(error.__context__, TimeoutError) else ConnectionError
-            return kind(str(found))
-        if isinstance(found, OSError) and found.errno in _UNREACHABLE and self._address is not None:
-            return OSError(found.errno, f"Connect call failed {self._address}")
-        return found
+        if self._is_channel_closed() and not isinstance(error, ConnectError):
+            return StreamTerminatedError("Connection closed")
+        return connect_error(error, self._address)
+
+
+def connect_error(error: Exception, address: tuple[str, int] | None) -> Exception:
+    """Return what asyncio, and so grpclib, raises for a failed attempt to connect to ``address``."""
+    found = system_error(error)
+    for cause in _causes(error):
+        if isinstance(cause, ConnectError):
+            # grpclib does not wait for the server's SETTINGS, so a failure at that stage is one of an open call.
+            if cause._was_accepted:
+                return StreamTerminatedError("Connection lost")
+            if cause._system_error is not None:
+                found = copy(cause._system_error)
+    if isinstance(found, OrbitError):
+        return ConnectionError(str(found))
+    if isinstance(found, ssl.SSLEOFError):
+        return ConnectionResetError()
+    if isinstance(found, OSError) and found.errno in _UNREACHABLE and address is not None:
+        return OSError(found.errno, f"Connect call failed {address}")
+    return found
 
 
 def _reset(error_code: int) -> StreamTerminatedError:

@@ -62,14 +62,6 @@ class Handlers:
         for call in self._running:
             call._runner.cancel(call)  # noqa: SLF001
 
-    def _cancel_others(self, closer: ServerStream[Any, Any]) -> None:
-        """Fail all calls but ``closer``, and those that arrive later."""
-        self._closer = closer
-        for call in list(self._running):
-            if call is not closer:
-                call._try_trailers(Status.UNAVAILABLE, _CLOSED)  # noqa: SLF001
-                call._runner.cancel(call)  # noqa: SLF001
-
 
 async def _keep_open(call: ServerStream[Any, Any]) -> None:
     """Wait until another task ends the call, or it is cancelled.

@@ -12,6 +12,7 @@ import grpclib.server
 from grpclib.protocol import H2Protocol
 
 from orbit_net import server
+from orbit_net._base.aio.backend import current_backend
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib._connecting import asyncio_loop
 from orbit_net.grpclib._forwarding import other_names
@@ -213,15 +214,17 @@ class Server(grpclib.server.Server):
         served = self._started()
         if self._running._closer is not None:  # noqa: SLF001 - not public
             return
-        if (own := served._close_after_own_reply(self._running.cancel)) is not None:  # noqa: SLF001
-            self._running._cancel_others(own)  # noqa: SLF001
-        else:
+        closer = self._running._closer = served._close_after_own_reply(self._running.cancel)  # noqa: SLF001
+        if closer is None:
             served.close()
             self._running.cancel()
 
     async def wait_closed(self) -> None:
         """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""
         served = self._started()
+        closer = self._running._closer  # noqa: SLF001 - not public
+        if closer is not None and closer._runner.task is current_backend().current_task():  # noqa: SLF001
+            return  # the server is waiting for this handler
         await served.wait_closed()
         await served.aclose()
 

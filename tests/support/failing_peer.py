@@ -66,6 +66,8 @@ def failing_resolver():
 class FailingPeer:
     """A context manager that serves one case on ``port`` of 127.0.0.1. "tls_untrusted" needs a server context ``tls``.
 
+    With ``secure``, the events of an open call happen over TLS with that context.
+
     Attributes:
         calls: How many requests have arrived: the runs of the handler.
         sockets: The connections that the client has not closed yet.
@@ -73,7 +75,7 @@ class FailingPeer:
         proceed: The event waits for this. Clear it first to let the client read what precedes the event.
     """
 
-    def __init__(self, event, moment="before_headers", *, tls=None):
+    def __init__(self, event, moment="before_headers", *, tls=None, secure=False):
         self.event, _, self._argument = event.partition(":")
         self.moment = moment
         self.calls = 0
@@ -82,6 +84,7 @@ class FailingPeer:
         self.proceed = threading.Event()
         self.proceed.set()
         self._tls = tls
+        self._is_secure = secure and event not in CONNECT_EVENTS
         self._is_closed = False
         self._threads = []
         self._listener = socket.socket()
@@ -115,6 +118,8 @@ class FailingPeer:
             if self._is_closed:
                 raw.close()
                 return
+            if self._is_secure:
+                raw = self._tls.wrap_socket(raw, server_side=True, do_handshake_on_connect=False)
             self.sockets.add(raw)
             self._threads.append(threading.Thread(target=self._serve, args=[raw], daemon=True))
             self._threads[-1].start()

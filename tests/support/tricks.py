@@ -20,6 +20,7 @@ PATCHES = {
     "_rpc/client/betterproto_compat.py": "wraps the streaming methods of betterproto's ServiceStub",
     "_tools/cli/encoding.py": "replaces a missing sys.stdout or sys.stderr, in the command line only",
     "grpcio/_install.py": "registers the adapter as the module grpc, on request",
+    "grpclib/_install.py": "replaces names in grpclib's modules, on request",
 }
 """Changes to a class or a module that belongs to another library or to the program."""
 
@@ -101,7 +102,8 @@ REQUIRED = {
     "_rpc/server/grpclib_events.py": {"_DispatchServerEvents"},
     "_rpc/server/server.py": {"_DispatchServerEvents"},
     "grpclib/_typing.py": {"_typing"},
-    "grpclib/client.py": {"_ChannelState", "_get_authority", "_get_default_ssl_context", "_listeners"},
+    "grpclib/client.py": {"_ChannelState", "_get_authority", "_get_default_ssl_context"},
+    "grpclib/_release.py": {"_listeners"},
     "grpclib/_connecting.py": {"_connected"},
     "grpclib/handlers.py": {"_cancel_done"},
 }

@@ -233,7 +233,8 @@ class Dialer:
             raise
         except TimeoutError:
             version = "HTTP" if isinstance(connector, _WebConnector) else "HTTP/2"
-            raise ConnectError(f"no {version} connection to {self._name} within {limit:g} s") from None
+            text = f"no {version} connection to {self._name} within {limit:g} s"
+            raise ConnectError(text)._instead_of(TimeoutError(text)) from None  # noqa: SLF001 - not public
         except OrbitError as error:
             raise ConnectError(f"cannot connect to {self._name}: {error}") from error
         except BaseException as error:

@@ -19,7 +19,15 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
-from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, KeepaliveSettings, LimitedKeepalive, PacedKeepalive, PingLimiter
+from orbit_net._rpc.http2.keepalive import (
+    Keepalive,
+    KeepaliveAction,
+    KeepalivePacer,
+    KeepaliveSettings,
+    LimitedKeepalive,
+    PacedKeepalive,
+    PingLimiter,
+)
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts, PeerTimeoutSettings
 from orbit_net._rpc.http2.progress import confirm_reading
 

@@ -19,7 +19,18 @@ from orbit_net.proto.grpc.health.v1.services import HealthStub
 pytestmark = [pytest.mark.once, pytest.mark.anyio]
 
 PAGE = Path(__file__).parents[3] / "docs" / "migration" / "grpclib.md"
-OURS = {"_connecting", "_connection", "_forwarding", "handlers", "sockets", "tls"}
+OURS = {
+    "_connecting",
+    "_connection",
+    "_forwarding",
+    "_install",
+    "_installed",
+    "_release",
+    "_translation",
+    "handlers",
+    "sockets",
+    "tls",
+}
 """Modules that only the others here import."""
 MODULES = sorted(
     module.name.removeprefix("orbit_net.grpclib.")

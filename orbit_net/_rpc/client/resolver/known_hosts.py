@@ -6,6 +6,7 @@ A name whose lookups keep failing is looked up again only after a backoff.
 from __future__ import annotations
 
 import logging
+from copy import copy
 from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
@@ -32,6 +33,7 @@ _MAX_BACKOFF: Final = 5.0
 class _Host:
     found: Any = None
     error: str = ""
+    system_error: OSError | None = None
     duration: float = 0.0
     failing_since: float = inf
     retry_at: float = -inf
@@ -75,6 +77,8 @@ class KnownHosts:
                 host.error = f"timed out after {wait:g} s"
             except ConnectError as error:
                 host.error = str(error)
+                # A copy has no traceback, which would keep the frames of the lookup alive.
+                host.system_error = copy(error.__cause__) if isinstance(error.__cause__, OSError) else None
             finally:
                 host.duration = anyio.current_time() - began
             if is_kept:
@@ -83,6 +87,6 @@ class KnownHosts:
             host.failing_since = min(host.failing_since, began)
             host.retry_at = began + min((began - host.failing_since) / 2, _MAX_BACKOFF)
         if host.found is None:
-            raise ConnectError(host.error)
+            raise ConnectError(host.error)._instead_of(host.system_error)  # noqa: SLF001 - not public
         _log.debug("resolving %s failed, using its last addresses: %s", name, host.error)
         return cast("Found", host.found)

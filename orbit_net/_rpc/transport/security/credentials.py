@@ -455,7 +455,8 @@ class Credentials:
         try:
             await stream.handshake()
         except ConnectError as error:
-            raise ConnectError(f"no TLS connection to {target}: {error}") from error.__cause__
+            text = f"no TLS connection to {target}: {error}"
+            raise ConnectError(text)._instead_of(error._system_error) from error.__cause__  # noqa: SLF001 - not public
         if own_check and not _is_for(stream, name):
             await anyio.aclose_forcefully(stream)
             text = f"the server's certificate is not for {name!r}: host name mismatch"

@@ -250,6 +250,16 @@ class TlsStream(ByteStream):
             )
         return None
 
+    def _error_for(self, plaintext: bytes) -> ssl.SSLError | None:
+        """Return OpenSSL's own error for a response that is not TLS."""
+        self._incoming.write(plaintext)
+        self._incoming.write_eof()
+        try:
+            self._ssl.do_handshake()
+        except ssl.SSLError as error:
+            return error.with_traceback(None)
+        return None
+
     async def _negotiate(self) -> None:
         begun = False
         while True:
@@ -272,7 +282,9 @@ class TlsStream(ByteStream):
             # Most likely tls= is missing on one side.
             if not begun and not is_tls(data):
                 await self._reject(_ALERT if self._server else b"")
-                raise ConnectError(describe_plain_client(data) if self._server else describe_plain_server(data))
+                if self._server:
+                    raise ConnectError(describe_plain_client(data))
+                raise ConnectError(describe_plain_server(data))._instead_of(self._error_for(data))  # noqa: SLF001
             begun = True
             self._incoming.write(data)
             # The handshakes of one host share its turns, or each would get as much as an established connection.

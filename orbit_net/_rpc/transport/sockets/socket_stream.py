@@ -83,6 +83,8 @@ class _SelectorWaiter:
         while True:
             waiter = self._waiter = self._loop.create_future()
             if not self._watching:
+                if self._socket.fileno() != self._number:
+                    raise anyio.ClosedResourceError
                 self._watching = True
                 self._loop.add_reader(self._number, self._readable)
             await waiter
@@ -112,7 +114,8 @@ class _SelectorWaiter:
         self._closed = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
-        anyio.notify_closing(self._socket)
+        if self._socket.fileno() == self._number:
+            anyio.notify_closing(self._socket)
 
 
 _CHUNK: Final = 65_536
