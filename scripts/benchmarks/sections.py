@@ -116,6 +116,7 @@ SECTIONS = {
             *_loops("orbit_net", "orbit"),
             *_loops("adapter", "grpcio_", adapter=True),
             Peer("grpclib", "grpclib_"),
+            Peer("grpclib after install()", "grpclib_installed"),
             Peer("pygrpc-native", "orbit", "pygrpc", only=_UNARY),
         ],
     ),
