@@ -91,8 +91,13 @@ def from_native(metadata: Iterable[tuple[str, str | bytes]] | None) -> tuple[_Me
     return () if metadata is None else tuple(map(_Metadatum._make, metadata))
 
 
+_USER_AGENTS: Final = ("grpc.primary_user_agent", "grpc.secondary_user_agent")
+
+
 def options_of(options: Iterable[tuple[Any, Any]] | None) -> dict[str, Any]:
-    """Return channel or server options by name, with bytes decoded. The first of a repeated option counts.
+    """Return channel or server options by name, with bytes decoded.
+
+    As in grpcio, the first of a repeated option counts, except that the texts of a user agent are joined.
 
     Raises :class:`TypeError` or :class:`ValueError` unless each is a pair of a name and a text or a number.
     """
@@ -103,7 +108,12 @@ def options_of(options: Iterable[tuple[Any, Any]] | None) -> dict[str, Any]:
             value = decode(value)
         elif not isinstance(value, str) and not hasattr(value, "__int__"):
             raise TypeError(f"option {key!r} must be an int, a str or bytes, not {type(value).__name__}")
-        found.setdefault(key, value)
+        if key not in _USER_AGENTS:
+            found.setdefault(key, value)
+        elif not isinstance(found.get(key), str):
+            found[key] = value
+        elif isinstance(value, str):
+            found[key] += f" {value}"
     return found
 
 

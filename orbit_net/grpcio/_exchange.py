@@ -332,4 +332,8 @@ class Exchange:
         code, message = CODE_OF[error.status], error.message or ""
         if code is StatusCode.DEADLINE_EXCEEDED and message.partition(";")[0] == DEADLINE_MESSAGE:
             return Ending(code, "Deadline Exceeded", message)
+        failure = None if self.stream is None else self.stream._call.failure
+        if failure is not None and failure.error_code is not None:
+            # grpcio's words. The clients of Spanner and BigQuery resume a stream only if they find them.
+            message += f" (Received RST_STREAM with error code {failure.error_code:d})"
         return Ending(code, message)

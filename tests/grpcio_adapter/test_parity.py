@@ -463,3 +463,22 @@ async def test_channel_can_be_closed_from_another_event_loop():
         thread.start()
         thread.join()
         assert await pending.code() is adapter.StatusCode.CANCELLED
+
+
+async def test_repeated_user_agent_options_are_joined(grpc, aio):
+    async def agent(request, context):
+        return dict(context.invocation_metadata())["user-agent"].encode()
+
+    methods = {"Call": grpc.unary_unary_rpc_method_handler(agent)}
+    server = aio.server(handlers=[grpc.method_handlers_generic_handler("demo.Demo", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    options = [("grpc.primary_user_agent", value) for value in (1, "app/1", 2, b"sdk/2")]
+    options += [("grpc.secondary_user_agent", value) for value in ("third", "fourth")]
+    await server.start()
+    try:
+        async with aio.insecure_channel(f"127.0.0.1:{port}", options) as channel:
+            seen = await channel.unary_unary("/demo.Demo/Call")(b"", timeout=HANG)
+    finally:
+        await server.stop(None)
+    assert seen.startswith(b"app/1 sdk/2 grpc-python")
+    assert seen.endswith(b" third fourth")
