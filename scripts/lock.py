@@ -48,3 +48,6 @@ if __name__ == "__main__":
     write("tests/web_clients/constraints.txt", head, web, names(web))
     sdks, head = newest("grpclib-sdks", alone=True), "# The versions in .venv-grpclib (`make lock`).\n"
     write("tests/grpclib_sdks/constraints.txt", head, sdks, names(sdks))
+    sdks = newest("arista-sdks", alone=True)
+    head = "# The versions in .venv-arista (`make lock`).\n"
+    write("tests/grpclib_sdks/constraints-arista.txt", head, sdks, names(sdks))

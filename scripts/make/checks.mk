@@ -48,6 +48,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 # silence mostly waits, so it runs as a third.
 # The last targets run alone: they measure CPU time, or hold leases in real time.
 test-all: .venv/installed .venv-full/group-integrations .venv-sdks/installed .tools/datadog/installed node-tools go-programs ## run all of this section, and print each target's time
+	@sh scripts/find_python.sh 3.12 > /dev/null || true # grpclib and python-3.12 must not both install it
 	$(MAKE) -j3 $(SYNC) $(call timed,conformance sim-tx silence)
 	$(MAKE) -j2 $(SYNC) $(call timed,slow upgrade floods interop grpcio grpclib portable python-3.12 python-3.14 python-3.15 \
 		python-pypy sim-raft sim-actors pure eager $(call pick,threads,mutants python-3.13 python-3.14t web-clients))
@@ -141,7 +142,8 @@ grpcio: .venv-full/installed .venv-sdks/installed grpcio-suite ## test the grpci
 	$(BIN)/pytest -q $(ADAPTER)
 
 grpclib: .venv-full/installed .venv-grpclib/installed ## run published packages on the grpclib adapter, with grpclib as the control
-	@$(call isolated,$(BIN)/pytest -q tests/grpclib_sdks)
+	@if sh scripts/find_python.sh 3.12 > /dev/null; then $(MAKE) -o dist/wheel .venv-arista/installed; else $(call without,Python 3.12); fi
+	@$(call isolated,$(BIN)/pytest -q tests/grpclib_sdks $(call pick,-k 'not control'))
 
 conformance: .venv-full/installed ## run the official protobuf conformance suite
 	$(BIN)/python scripts/conformance

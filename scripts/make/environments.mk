@@ -85,10 +85,16 @@ dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
 	$(PIP) --python .venv-grpclib install -q --no-compile --no-deps -r $<
 	touch $@
 
+# cloudvision's client has syntax of Python 3.12.
+.venv-arista/ready: tests/grpclib_sdks/constraints-arista.txt .venv/ready
+	python=$$(sh scripts/find_python.sh 3.12) && "$$python" -m venv --clear --without-pip .venv-arista
+	$(PIP) --python .venv-arista install -q --no-compile --no-deps -r $<
+	touch $@
+
 # The check proves that our requirements can be met beside theirs.
-.venv-grpclib/installed: .venv-grpclib/ready dist/wheel
-	$(PIP) --python .venv-grpclib install -q --no-compile --no-deps --force-reinstall dist/*.whl
-	$(PIP) --python .venv-grpclib check
+.venv-grpclib/installed .venv-arista/installed: %/installed: %/ready dist/wheel
+	$(PIP) --python $* install -q --no-compile --no-deps --force-reinstall dist/*.whl
+	$(PIP) --python $* check
 	touch $@
 
 .venv-web/ready: tests/web_clients/constraints.txt .venv/ready

@@ -10,6 +10,7 @@ from envoy_data_plane.google.rpc import Status
 from grpclib import GRPCError
 from grpclib.client import Channel
 from grpclib.server import Server
+from local_servers import failures_of
 
 
 class Authorization(auth.AuthorizationBase):
@@ -33,6 +34,11 @@ def check_request(**headers):
     return auth.CheckRequest.from_dict({"attributes": {"request": {"http": {"path": "/", "headers": headers}}}})
 
 
+async def check(port):
+    async with Channel("127.0.0.1", port) as channel:
+        await auth.AuthorizationAsyncStub(channel).check(check_request())
+
+
 async def main():
     seen = {"library": Channel.__module__}
     async with Server([Authorization(), Processor()]) as server:
@@ -50,6 +56,7 @@ async def main():
             ]
             replies = processing.ExternalProcessorAsyncStub(channel).process(requests)
             seen["processed"] = [betterproto2.which_one_of(reply, "response")[0] async for reply in replies]
+    seen["failures"] = await failures_of(check)
     print(json.dumps(seen))
 
 

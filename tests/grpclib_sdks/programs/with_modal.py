@@ -9,6 +9,7 @@ import socket
 
 from grpclib import GRPCError, Status
 from grpclib.server import Server
+from local_servers import failures_of
 
 LISTENER = socket.create_server(("127.0.0.1", 0))
 PORT = LISTENER.getsockname()[1]
@@ -110,11 +111,17 @@ async def channel_alone():
     return {"connected": connected, "closed": await error_of(stub.DictGetOrCreate(request)), "refused": refused}
 
 
+async def get_entry(port):
+    async with ModalChannel("127.0.0.1", port) as channel:
+        await api_grpc.ModalClientStub(channel).DictGet(api_pb2.DictGetRequest())
+
+
 async def main():
     plane = ControlPlane()
     server = Server([plane])
     await server.start(sock=LISTENER)
     seen = {"library": ModalChannel.__base__.__module__, "direct": await typical_calls(), **await channel_alone()}
+    seen["failures"] = await failures_of(get_entry)
     proxy = await asyncio.start_server(tunnel, "127.0.0.1", 0)
     os.environ["http_proxy"] = f"http://127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
     seen |= {"proxied": await typical_calls(), "headers": plane.headers}

@@ -4,11 +4,11 @@
 
 import asyncio
 import json
-import ssl
 
 import viam.module.module  # noqa: F401 - it imports a private name of grpclib
 from grpclib import GRPCError
 from grpclib.server import Server
+from local_servers import failures_of, server_context
 from viam.components.input import Control, Controller, Event, EventType
 from viam.components.sensor import Sensor, SensorClient
 from viam.proto.rpc.auth import AuthenticateRequest, AuthenticateResponse, AuthServiceBase, AuthServiceStub
@@ -85,17 +85,21 @@ async def authenticated():
             reply = await AuthServiceStub(dialed.channel).Authenticate(AuthenticateRequest())
             return [type(dialed.channel).__name__, reply.access_token]
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain("server.crt", "server.key")
-    context.set_alpn_protocols(["h2"])
     async with Server([Auth()]) as server:
-        await server.start("127.0.0.1", 0, ssl=context)
+        await server.start("127.0.0.1", 0, ssl=server_context())
         return await asyncio.to_thread(asyncio.run, connect(port_of(server)))
+
+
+async def read_sensor(port):
+    async with await dial(f"127.0.0.1:{port}", DialOptions(disable_webrtc=True, insecure=True)) as dialed:
+        await SensorClient("thermometer", dialed.channel).get_readings()
 
 
 async def main():
     library = AuthenticatedChannel.__base__.__module__
-    print(json.dumps({"library": library, **await robot(), "authenticated": await authenticated()}))
+    seen = {"library": library, **await robot(), "authenticated": await authenticated()}
+    seen["failures"] = await failures_of(read_sensor)
+    print(json.dumps(seen))
 
 
 asyncio.run(main())
