@@ -224,7 +224,11 @@ class Server(grpclib.server.Server):
         served = self._started()
         closer = self._running._closer  # noqa: SLF001 - not public
         if closer is not None and closer._runner.task is current_backend().current_task():  # noqa: SLF001
-            return  # the server is waiting for this handler
+            # The server is waiting for this very handler, which either has replied or now cannot.
+            if closer._sent:  # noqa: SLF001
+                return
+            served.close()
+            self._running.cancel()
         await served.wait_closed()
         await served.aclose()
 

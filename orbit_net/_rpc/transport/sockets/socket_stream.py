@@ -236,6 +236,8 @@ class SocketStream(abc.ByteStream):
                 if isinstance(self._sender, OverlappedSender):
                     await self._sender.wait(self._unsent[0])
                 else:
+                    if self._socket.fileno() < 0:  # closed directly, as the grpclib adapter does
+                        raise anyio.ClosedResourceError
                     await wait_writable(self._socket)
                 self._sent = 0
                 if self._unsent:  # send_now() may have sent the rest meanwhile
