@@ -45,6 +45,20 @@ def lend_listeners(dispatch: Any, channel: Channel) -> None:
     hooks.sees_messages = hooks.sees_metadata = hooks.built_in.listeners = weakref.proxy(dispatch._listeners)
 
 
+def _is_sending(connection: Connection) -> bool:
+    """Return whether a task may be waiting to write to the socket: frames, or the close_notify of TLS.
+
+    That task must close the socket. Otherwise its wait never ends, and fails each later socket with the same number.
+    """
+    if connection.writer.is_blocked:
+        return True
+    socket_state = getattr(connection.attributes, "_socket_state", None)
+    if socket_state is None:
+        return False
+    _, _, unsent = socket_state()
+    return bool(unsent)
+
+
 class Closer:
     """Closes a native channel that was opened on the running event loop, whatever becomes of that loop."""
 
@@ -102,7 +116,7 @@ class Closer:
             return
         if loop.is_closed():
             raw.close()
-        elif self._may_use_selector() and not connection.writer.is_blocked:
+        elif self._may_use_selector() and not _is_sending(connection):
             loop.remove_reader(raw.fileno())
             raw.close()
             loop.call_soon(connection.abort)
