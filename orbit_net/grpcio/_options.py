@@ -19,6 +19,7 @@ import anyio
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.client.balancer.plan import CONNECTION_CAP
 from orbit_net._rpc.client.config.method_table import USER_AGENT
+from orbit_net._rpc.http2.keepalive import LimitedKeepalive
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
 from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
 from orbit_net.client import (
@@ -26,7 +27,6 @@ from orbit_net.client import (
     Channel,
     ChannelSettings,
     Connectivity,
-    KeepaliveSettings,
     RetrySettings,
     ServiceConfig,
 )
@@ -52,6 +52,9 @@ if TYPE_CHECKING:
     from orbit_net.grpcio._credentials import Security
 
 _log = logging.getLogger("orbit_net.grpcio")
+
+_PING_LIMITS: Final = {"max_without_data": 2, "throttled_interval": 60.0}
+"""grpcio's defaults: after two pings, a connection without data is pinged once a minute."""
 
 
 def _credentials(config: TlsConfig) -> TlsConfig | Credentials:
@@ -111,6 +114,7 @@ NUMERIC_OPTIONS: Final[dict[str, tuple[str, Callable[[int], Any]]]] = {
     "grpc.keepalive_time_ms": ("keepalive.time", _period),
     "grpc.keepalive_timeout_ms": ("keepalive.timeout", _seconds),
     "grpc.keepalive_permit_without_calls": ("keepalive.permit_without_calls", bool),
+    "grpc.http2.max_pings_without_data": ("keepalive.max_without_data", lambda count: max(count, 0)),
     "grpc.client_idle_timeout_ms": ("idle_timeout", _period),
     "grpc.initial_reconnect_backoff_ms": ("backoff.initial", _seconds),
     "grpc.max_reconnect_backoff_ms": ("backoff.maximum", _seconds),
@@ -176,7 +180,7 @@ def _settings(options: _Options, compression: int | None, product: str) -> Chann
     return ChannelSettings(
         authority=options.text("grpc.default_authority"),
         user_agent=quote(" ".join(filter(None, agents)).strip(), safe=f" {punctuation}", errors="replace"),
-        keepalive=KeepaliveSettings(**parts["keepalive"]),
+        keepalive=LimitedKeepalive(**(_PING_LIMITS | parts["keepalive"])),
         backoff=BackoffPolicy(**backoff),
         retry=RetrySettings(**parts["retry"]),
         **parts[""],

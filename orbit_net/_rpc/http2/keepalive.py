@@ -73,15 +73,18 @@ class PacedKeepalive(KeepaliveSettings):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LimitedKeepalive(KeepaliveSettings):
-    """The keepalive of a client with grpclib's limits on pings.
+    """The keepalive of a client with grpclib's or grpcio's limits on pings.
 
     Args:
         min_interval: The least time between two pings.
         max_without_data: The most pings after the client last sent headers or a message; 0 for no limit.
+        throttled_interval: The time between pings beyond that limit, unless the server has sent data since the last
+            one. None allows no such pings.
     """
 
     min_interval: float = 0.0
     max_without_data: int = 0
+    throttled_interval: float | None = None
 
 
 @set_module("orbit_net.server")
@@ -196,28 +199,42 @@ class KeepalivePacer:
 class PingLimiter:
     """Applies a :class:`LimitedKeepalive` to a :class:`Keepalive`, by postponing its pings."""
 
-    __slots__ = ("_keepalive", "_pings", "_sent", "_settings")
+    __slots__ = ("_keepalive", "_pinged_at", "_pings", "_sent", "_settings")
 
     def __init__(self, keepalive: Keepalive, settings: LimitedKeepalive) -> None:
         self._keepalive = keepalive
         self._settings = settings
+        self._pinged_at = -_NEVER
         self._pings = 0
         self._sent = 0
 
-    def act(self, now: float, last_read: float, *, calls: bool, sent: int) -> KeepaliveAction:
+    def act(self, now: float, last_read: float, *, calls: bool, sent: int, data_at: float) -> KeepaliveAction:
         """Like :meth:`Keepalive.act`. ``sent`` counts the requests and messages that the client has sent."""
         keepalive = self._keepalive
         if sent != self._sent:
             self._sent = sent
             self._pings = 0
-        if 0 < self._settings.max_without_data <= self._pings:
+        allowed_at = self._allowed_at(data_at)
+        if now < allowed_at:
             # Sending a message does not wake the timers, so check again later.
-            keepalive.not_before = max(keepalive.not_before, now + keepalive.interval)
+            keepalive.not_before = max(keepalive.not_before, min(allowed_at, now + keepalive.interval))
         action = keepalive.act(now, last_read, calls=calls)
         if action is KeepaliveAction.PING:
             self._pings += 1
+            self._pinged_at = now
             keepalive.not_before = now + self._settings.min_interval
         return action
+
+    def _allowed_at(self, data_at: float) -> float:
+        """Return when ``max_without_data`` allows the next ping. ``data_at`` is when the server last sent data."""
+        settings = self._settings
+        if not 0 < settings.max_without_data <= self._pings:
+            return -_NEVER
+        if settings.throttled_interval is None:
+            return _NEVER
+        if data_at >= self._pinged_at:
+            return -_NEVER
+        return self._pinged_at + settings.throttled_interval
 
 
 _WITHOUT_CALLS: Final = 7_200.0

@@ -277,7 +277,7 @@ class ConnectionTimers:
         keepalive = self._keepalive
         if self._limiter is not None:
             sent = self._wire.counters.opened + self._wire.counters.messages_sent
-            action = self._limiter.act(now, self._alive_at, calls=calls, sent=sent)
+            action = self._limiter.act(now, self._alive_at, calls=calls, sent=sent, data_at=self._wire.guard.data_at)
         elif self._pacer is None:
             action = keepalive.act(now, self._alive_at, calls=calls)
         else:
