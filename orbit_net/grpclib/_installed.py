@@ -60,6 +60,7 @@ class Server(server.Server):
     """``grpclib.server.Server`` on orbit_net."""
 
     _handlers_class = _Handlers
+    _waits_for_idle = True  # grpclib's close() leaves connections open, so a reply that was just sent always arrives
 
 
 class ChannelFor(testing.ChannelFor):

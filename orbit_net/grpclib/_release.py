@@ -7,7 +7,8 @@ to. Event listeners are often methods of the object that owns the channel, so it
 
 **Closing cannot rely on the event loop.** A graceful close takes a round trip, but an asyncio loop may stop directly
 after ``close()``, or may have stopped already. So on asyncio the sockets are closed here. A trio run always ends its
-tasks, which close their sockets.
+tasks, which close their sockets. A connection with open calls still closes gracefully while the loop runs: a closed
+socket answers the server's next frame with a TCP reset, which discards the messages that the server has not read.
 """
 # ruff: noqa: SLF001 - grpclib.events has no public access to the listeners
 
@@ -27,6 +28,8 @@ from orbit_net._base.aio.backend import current_backend, running_loop
 from orbit_net._rpc.transport.connection import Connection
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from orbit_net.client import Channel
 
 __all__ = ["Closer", "lend_listeners"]
@@ -69,6 +72,7 @@ class Closer:
         self._asyncio: Any = loop if hasattr(loop, "is_running") else None
         self._thread = threading.current_thread()
         self._process = os.getpid()
+        self._with_calls: list[Connection] = []
 
     def close(self) -> None:
         """Close the channel without waiting. Thread-safe."""
@@ -90,19 +94,25 @@ class Closer:
         elif not self._asyncio.is_running():
             self._close_sockets()
 
+    def _connections(self) -> Iterator[Connection]:
+        for subchannel in self.channel.transport.subchannels:
+            for connection in subchannel.connections:
+                if isinstance(connection, Connection):
+                    yield connection
+
     def _close_in_loop(self) -> None:
+        self._with_calls = [connection for connection in self._connections() if connection.open_streams]
         with suppress(RuntimeError):  # trio's main task has ended
             self.channel.close()
         if self._asyncio is not None:
             self._asyncio.call_soon(self._close_sockets)  # after the writer's turn, in which it sends GOAWAY
 
     def _close_sockets(self) -> None:
-        for subchannel in self.channel.transport.subchannels:
-            for connection in subchannel.connections:
+        for connection in self._connections():
+            if connection not in self._with_calls:
                 # The socket may be closed, or belong to an asyncio transport or a proactor, which then closes it.
                 with suppress(OSError, RuntimeError, TypeError, ValueError):
-                    if isinstance(connection, Connection):
-                        self._close_socket(connection)
+                    self._close_socket(connection)
 
     def _close_socket(self, connection: Connection) -> None:
         loop = self._asyncio

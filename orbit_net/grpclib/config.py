@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.config import Configuration
 
-from orbit_net._rpc.http2 import PeerTimeoutSettings, ServerKeepaliveSettings
+from orbit_net._rpc.http2 import KeepaliveSettings, PeerTimeoutSettings, ServerKeepaliveSettings
 from orbit_net._rpc.http2.keepalive import LimitedKeepalive
 from orbit_net._rpc.http2.settings import DefaultSize
 from orbit_net.client import BackoffPolicy, ChannelSettings
@@ -22,25 +22,32 @@ __getattr__ = other_names(__name__)
 
 _LARGEST: Final = 2**31 - 1
 """Bytes: grpclib knows no limit, and protobuf no larger message."""
+_THROTTLED_PINGS: Final = 600.0
+"""Seconds between pings where grpclib sends none, and so misses a hung server: twice a default server's minimum."""
 
 
 def channel_settings(config: Configuration | None, authority: str | None = None) -> ChannelSettings:
     """Return channel settings that mimic grpclib, where each call may start a new connection attempt."""
     config = (config or Configuration()).__for_client__()
-    private = _private(config)
     return ChannelSettings(
         max_receive_message=_LARGEST,
         stream_window=_window(config, "http2_stream_window_size"),
         connection_window=_window(config, "http2_connection_window_size"),
         authority=authority,
         backoff=BackoffPolicy(on_demand=0.0),
-        keepalive=LimitedKeepalive(
-            time=private["keepalive_time"],
-            timeout=private["keepalive_timeout"],
-            permit_without_calls=private["keepalive_permit_without_calls"],
-            min_interval=private["http2_min_sent_ping_interval_without_data"] or 0.0,
-            max_without_data=private["http2_max_pings_without_data"] or 0,
-        ),
+        keepalive=_client_keepalive(_private(config)),
+    )
+
+
+def _client_keepalive(private: Mapping[str, Any]) -> KeepaliveSettings:
+    common = {name: private[f"keepalive_{name}"] for name in ("time", "timeout", "permit_without_calls")}
+    if common["time"] is None:
+        return KeepaliveSettings(**common)
+    return LimitedKeepalive(
+        **common,
+        min_interval=private["http2_min_sent_ping_interval_without_data"] or 0.0,
+        max_without_data=private["http2_max_pings_without_data"] or 0,
+        throttled_interval=_THROTTLED_PINGS,
     )
 
 

@@ -37,12 +37,13 @@ class Handlers:
         """The result of ``_admit`` for each connection."""
         self._admit: Callable[[], object] | None = None
         """Called before the first handler of each connection. If it raises, the call fails."""
+        self._is_closing = False
         self._closer: ServerStream[Any, Any] | None = None
         """The call whose handler has closed the server. Its connection stays open for the reply."""
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         """Run the handler of a call."""
-        if self._closer is not None:
+        if self._is_closing:
             raise GRPCError(Status.UNAVAILABLE, _CLOSED)
         if self._admit is not None and (connection := call._stream.connection) not in self._admitted:  # noqa: SLF001
             self._admitted[connection] = self._admit()

@@ -80,6 +80,7 @@ class Server(grpclib.server.Server):
     """
 
     _handlers_class = Handlers
+    _waits_for_idle = False
 
     def __init__(
         self,
@@ -212,12 +213,16 @@ class Server(grpclib.server.Server):
         :meth:`start`.
         """
         served = self._started()
-        if self._running._closer is not None:  # noqa: SLF001 - not public
+        running = self._running
+        if running._is_closing:  # noqa: SLF001 - not public
             return
-        closer = self._running._closer = served._close_after_own_reply(self._running.cancel)  # noqa: SLF001
-        if closer is None:
+        call = served._closing_call()  # noqa: SLF001
+        if served._close_when_read(call, running.cancel, waits_for_idle=self._waits_for_idle):  # noqa: SLF001
+            running._is_closing = True  # noqa: SLF001
+            running._closer = call  # noqa: SLF001
+        else:
             served.close()
-            self._running.cancel()
+            running.cancel()
 
     async def wait_closed(self) -> None:
         """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""

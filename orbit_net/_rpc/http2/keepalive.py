@@ -79,12 +79,12 @@ class LimitedKeepalive(KeepaliveSettings):
         min_interval: The least time between two pings.
         max_without_data: The most pings after the client last sent headers or a message; 0 for no limit.
         throttled_interval: The time between pings beyond that limit, unless the server has sent data since the last
-            one. None allows no such pings.
+            one.
     """
 
     min_interval: float = 0.0
     max_without_data: int = 0
-    throttled_interval: float | None = None
+    throttled_interval: float
 
 
 @set_module("orbit_net.server")
@@ -230,8 +230,6 @@ class PingLimiter:
         settings = self._settings
         if not 0 < settings.max_without_data <= self._pings:
             return -_NEVER
-        if settings.throttled_interval is None:
-            return _NEVER
         if data_at >= self._pinged_at:
             return -_NEVER
         return self._pinged_at + settings.throttled_interval

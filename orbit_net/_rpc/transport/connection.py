@@ -438,6 +438,11 @@ class Connection:
         for stream in list(self._streams.values()):
             stream.fail(failure)
 
+    def _fail_others(self, kept: Stream, message: str) -> None:
+        for stream in list(self._streams.values()):
+            if stream is not kept:
+                stream.fail(Failure(Status.UNAVAILABLE, message))
+
     def notify_owner(self) -> None:
         """Report a change of the connection's state to its channel or server, through the ``on_change`` callback."""
         if self.on_change is not None:

@@ -1,8 +1,10 @@
 """The end of channels and servers, and keepalive, with changed imports and through install()."""
 
 import asyncio
+import copy
 import gc
 import socket
+import ssl
 from contextlib import asynccontextmanager
 
 import anyio
@@ -14,6 +16,7 @@ from grpclib.events import SendRequest, listen
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import spawner
+from orbit_net.client import KeepaliveSettings
 from orbit_net.grpclib import _installed, client, server, testing
 from orbit_net.grpclib.config import channel_settings, server_settings
 from orbit_net.testing import ChannelFor, virtual_time
@@ -78,7 +81,8 @@ def test_socket_is_closed_although_the_loop_stops(is_running, is_dropped):
         if not is_dropped:
             channels[0].close()
         channels.clear()
-        gc.collect()
+        for _ in range(3):  # PyPy runs one finalizer of a chain in each collection
+            gc.collect()
 
     async def main():
         await call(channels[0])
@@ -106,7 +110,8 @@ def test_socket_is_closed_although_the_loop_stops(is_running, is_dropped):
     ("limits", "seconds", "pings"),
     [
         ({}, 250, 1),
-        ({}, 2_000, 2),
+        ({}, 900, 2),
+        ({}, 2_000, 4),
         ({"_http2_max_pings_without_data": 0}, 1_000, 4),
         ({"_http2_max_pings_without_data": 0, "_http2_min_sent_ping_interval_without_data": 1}, 55, 5),
     ],
@@ -196,4 +201,91 @@ async def test_close_in_a_handler_rejects_new_calls_and_ends_its_connection_afte
         for request in (b"early", b"close", b"late"):
             tasks.start_soon(fail, request)
             await anyio.sleep(1)
-    assert ended == {b"late": 2, b"early": 3, b"close": 3}
+    assert ended == {b"late": 2, b"early": 1, b"close": 3}
+
+
+@pytest.mark.anyio
+@pytest.mark.usefixtures("endless_grace")
+async def test_reply_arrives_if_its_handler_tells_another_task_to_close_the_installed_server(anyio_backend_name):
+    async def shutdown(stream):
+        await echo(stream)
+        stop.set()
+
+    stop = anyio.Event()
+    channel_class = grpclib.client.Channel if anyio_backend_name == "asyncio" else client.Channel
+    async with (
+        serving(_installed.Server, shutdown) as (running, port),
+        channel_class("127.0.0.1", port, codec=RawCodec()) as channel,
+        anyio.create_task_group() as tasks,
+    ):
+        tasks.start_soon(call, channel)
+        await stop.wait()
+        running.close()
+        await running.wait_closed()
+
+
+@pytest.mark.anyio
+async def test_close_with_an_open_call_keeps_the_socket_until_the_server_has_read_everything():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        channel = client.Channel(*listener.getsockname(), codec=RawCodec())
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(channel.__connect__)
+            await anyio.wait_readable(listener)
+            peer, _ = listener.accept()
+            peer.sendall(bytes.fromhex("000000040000000000"))  # SETTINGS
+        with peer:
+            raw = socket_of(channel)
+            stream = channel.request(PATH, Cardinality.STREAM_STREAM, bytes, bytes)
+            await stream.send_message(b"last")
+            channel.close()
+            await turns(2)
+            assert raw.fileno() != -1
+            stream.close()
+        await until(lambda: raw.fileno() == -1)
+
+
+@pytest.mark.anyio
+async def test_closed_tls_channels_leave_their_descriptors_usable(site, tmp_path):
+    site.server.write(tmp_path)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "node.crt", tmp_path / "node.key")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    sockets = []
+    with FailingPeer("status:0", "after_reply", tls=tls, secure=True) as peer:
+        for count in range(6):
+            channel = client.Channel("127.0.0.1", peer.port, codec=RawCodec(), ssl=context)
+            assert await call(channel) == REPLY
+            sockets.append(socket_of(channel))
+            channel.close()
+            await turns(count)
+        await until(lambda: all(raw.fileno() == -1 for raw in sockets))
+
+
+@pytest.mark.anyio
+async def test_copy_of_a_channel_with_an_override_outlives_the_original():
+    async with serving(server.Server, echo) as (_, port):
+        channel = Overriding("127.0.0.1", port, codec=RawCodec())
+        await call(channel)
+        channel = copy.copy(channel)
+        gc.collect()
+        async with channel:
+            assert await call(channel) == b"request"
+
+
+@pytest.mark.anyio
+async def test_listeners_of_an_assigned_dispatcher_survive_reopening():
+    async def tell_token(stream):
+        await stream.send_message(stream.metadata["token"].encode())
+
+    async with serving(server.Server, tell_token) as (_, port):
+        channel = Overriding("127.0.0.1", port, codec=RawCodec())
+        channel.__dispatch__ = Sdk(client.Channel, port).channel.__dispatch__
+        for _ in range(2):
+            async with channel:
+                assert await call(channel) == b"t"
+
+
+def test_settings_without_keepalive_have_no_limits_on_pings():
+    assert channel_settings(None).keepalive == KeepaliveSettings()
