@@ -112,10 +112,14 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
 
     async def recv_initial_metadata(self) -> None:
         """Wait for the response headers."""
+        if not self._native._requested:
+            self._require_sender()
         await self._receive_metadata(self._native.recv_initial_metadata())
 
     async def recv_message(self) -> Any:
         """Return the next response message, or None after the last, whatever status follows it."""
+        if not self._native._requested:
+            self._require_sender()
         try:
             return await self._native.recv_message()
         except OrbitError as error:
@@ -130,7 +134,14 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
 
     async def recv_trailing_metadata(self) -> None:
         """Wait for the trailers, and raise their status unless it is OK."""
+        if not self._native._requested:
+            self._require_sender()
         await self._receive_metadata(self._native.recv_trailing_metadata())
+
+    def _require_sender(self) -> None:
+        """Reject a receive before any send. The native call would send the headers, and might then wait for ever."""
+        if self._native._sender is None:
+            raise ProtocolError("Request was not sent yet")
 
     async def _receive_metadata(self, operation: Awaitable[None]) -> None:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import warnings
 from dataclasses import replace
@@ -165,7 +166,7 @@ class Server(grpclib.server.Server):
         host: str | Sequence[str] | None = None,
         port: int | None = None,
         *,
-        path: str | None = None,
+        path: str | os.PathLike[str] | None = None,
         family: int = socket.AF_UNSPEC,
         flags: int = socket.AI_PASSIVE,
         sock: socket.socket | None = None,
@@ -193,7 +194,7 @@ class Server(grpclib.server.Server):
             sockets = await bound(
                 host, port, family, flags, backlog=backlog, reuse_address=reuse_address, reuse_port=reuse_port
             )
-        address = str(address_of(sockets[0]) if path is None else UnixAddress(path))
+        address = str(address_of(sockets[0]) if path is None else UnixAddress(os.fsdecode(path)))
         if ssl is not None:
             self._served.tls = GivenContext(ssl, server=True)
         await self._served.open()

@@ -73,7 +73,7 @@ class Responder(Hooked, Generic[Reply]):
     # Class-level defaults: most calls never change them.
     _initial: Sequence[Field] = ()
     _trailing: Sequence[Field] = ()
-    _headers_sent = _trailers_sent = _dispatching_trailers = False
+    _headers_sent = _trailers_sent = _dispatching_trailers = _hooks_saw_trailers = False
     _early = ""
     _cancel_code = ErrorCodes.CANCEL
     _on_finished: Callable[[], None] | None = None  # for a call that outlives its handler, in the grpclib adapter
@@ -524,7 +524,7 @@ class Responder(Hooked, Generic[Reply]):
 
         If a hook raises, the error propagates and ``_dispatching_trailers`` stays set.
         """
-        self._dispatching_trailers = True
+        self._dispatching_trailers = self._hooks_saw_trailers = True
         extra = await self._hooks.built_in.dispatch_trailing_metadata(metadata, status, message, details)
         self._dispatching_trailers = False
         return extra
