@@ -289,3 +289,16 @@ async def test_listeners_of_an_assigned_dispatcher_survive_reopening():
 
 def test_settings_without_keepalive_have_no_limits_on_pings():
     assert channel_settings(None).keepalive == KeepaliveSettings()
+
+
+def test_close_as_the_last_statement_leaves_no_unawaited_coroutine(recwarn):
+    async def main():
+        running = _installed.Server([Service(echo)], codec=RawCodec())
+        await running.start("127.0.0.1", 0)
+        channel = _installed.Channel(*running._server.sockets[0].getsockname(), codec=RawCodec())
+        await call(channel)
+        running.close()
+
+    asyncio.run(main())
+    gc.collect()
+    assert not [each for each in recwarn if "coroutine 'Server." in str(each.message)]
