@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 _POLL: Final = 0.05
 """Seconds between two checks of the calls. A notification would add work to every call."""
+_DELIVERY: Final = 0.5
+"""Seconds for the response of the last handler to reach its client: two round trips between continents."""
 _FINITE_WAIT: Final = 20.0
 """Seconds for unary calls and those with a deadline, if time is short. Kubernetes kills a process after 30 s."""
 _ENDLESS_WAIT: Final = 5.0
@@ -54,10 +56,6 @@ class RunningCalls:
         """Return whether there are both calls and actor types."""
         return bool(self._parts.actors.actors.addressable_types and self._calls())
 
-    def were_all_awaited(self) -> bool:
-        """Return whether each open call has had the whole time of :meth:`wait` to finish."""
-        return self._awaited.issuperset(self._calls())
-
     async def wait(self, limit: float) -> None:
         """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
         with anyio.move_on_after(limit):
@@ -71,6 +69,20 @@ class RunningCalls:
                     tasks.start_soon(self._wait_for_methods)
                     await self._wait_while_serving()
                 tasks.cancel_scope.cancel()
+
+    async def finish(self, grace: float, rest: float) -> None:
+        """Drain the server within ``grace`` seconds. The calls that :meth:`wait` has waited for need only ``rest``."""
+
+        async def end_early() -> None:
+            await anyio.sleep(rest)
+            await _wait_while(lambda: not self._awaited.issuperset(self._calls()), inf)
+            await self._server.drain(_DELIVERY)
+
+        async with anyio.create_task_group() as tasks:
+            if self._awaited and rest < grace:
+                tasks.start_soon(end_early)
+            await self._server.drain(grace)
+            tasks.cancel_scope.cancel()
 
     async def _wait_while_serving(self) -> None:
         self._awaited = set(self._independent_calls())

@@ -110,8 +110,8 @@ class Shutdown:
         if not await self._step("actors", for_actors, self._parts.actors.drain):
             await self._step("slow actors", left(), lambda: self._evict(for_methods - for_actors))
         await self._step("peers", left(), self._wait_for_peers)
-        for_calls = limits.calls - used_by_calls if self._calls.were_all_awaited() else limits.calls
-        await self._step("calls", inf, lambda: self._server.drain(min(for_calls, left() + reserve)))
+        grace = min(limits.calls, left() + reserve)
+        await self._step("calls", inf, lambda: self._calls.finish(grace, limits.calls - used_by_calls))
 
     def abort(self) -> None:
         """Abandon the remaining steps and cancel the open calls. Does not wait."""

@@ -115,8 +115,9 @@ class ServerStream(Responder[Reply], Generic[Request, Reply]):
 
     # Class-level defaults: most calls never change them.
     _watches_drain = False
-    _polls_drain = False
     """Whether :meth:`on_drain` was called."""
+    _polls_drain = False
+    """Whether :attr:`draining` was read."""
     _limit: int | None = None
     _metadata: Metadata | None = None
     _timer: Timer | None = None

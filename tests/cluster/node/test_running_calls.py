@@ -142,6 +142,17 @@ async def test_call_that_arrives_late_in_the_wait_gets_the_whole_grace_period(ru
         assert desk.results == ["26", "15"]
 
 
+async def test_call_that_was_not_waited_for_gives_an_endless_one_no_second_grace_period(running):
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "inf", actor=Saving)
+        cluster.tasks.start_soon(desk.call, cluster.address("a"), "Stream", "drain")
+        await anyio.sleep(1)
+        with anyio.fail_after(cluster["a"].config.drain.calls + 5):
+            await cluster["a"].drain()
+        assert desk.started == 2
+
+
 async def test_stream_that_polls_for_the_drain_does_not_delay_it(running):
     class PollingDesk(Desk):
         async def _handle(self, stream):
