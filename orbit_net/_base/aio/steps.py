@@ -2,6 +2,9 @@
 
 For example, a call buffers its outgoing frames when a step starts, and sends them when the step ends. All frames that
 one step produces thus go out in one write.
+
+A callback after a step must not set what the step has begun to wait for. The task has not suspended yet, and waking it
+then corrupts trio's scheduler.
 """
 
 from __future__ import annotations

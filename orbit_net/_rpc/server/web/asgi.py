@@ -161,7 +161,9 @@ class AsgiExchange(BufferedExchange):
         self._waiting = True
         if not self._helpers:
             self._start_helper(self._read)
-        self._wake()
+        # A running writer was woken by _put. Setting `changed` here would also wake the handler that is suspending.
+        if not self._writing:
+            self._wake()
         return awaited
 
     def _start_helper(self, work: Callable[[anyio.CancelScope], Any]) -> bool:

@@ -5,6 +5,7 @@ from contextvars import ContextVar
 import anyio
 import pytest
 
+from orbit_net._base.aio.steps import in_steps
 from orbit_net.server import AsgiApplication
 from support.rawpeer import message
 from support.settle import turns
@@ -76,4 +77,30 @@ async def test_backpressure_applies_in_both_directions_and_a_failed_send_cancels
         tasks.start_soon(application, scope, receive, send)
         await turns(50)
         assert (len(received), len(produced)) == (3, 3)
+        broken.set()
+
+
+async def test_a_handler_that_waits_for_a_slow_client_is_not_resumed():
+    steps, broken = [], anyio.Event()
+
+    async def produce(call):
+        while True:
+            await call.send_message(Text(service="a" * 30_000))
+            await turns(3)  # so that later messages queue behind the blocked send
+
+    async def flood(call, proceed):
+        await in_steps(produce(call), lambda: steps.append(1), int)
+
+    async def send(event):
+        await broken.wait()
+        raise OSError("disconnected")
+
+    scope = {"type": "http", "method": "POST", "path": "/test.Notes/Repeat"}
+    scope["headers"] = [(b"content-type", b"application/grpc-web")]
+    async with AsgiApplication([Notes()], interceptors=[flood]) as application, anyio.create_task_group() as tasks:
+        tasks.start_soon(application, scope, anyio.sleep_forever, send)
+        await turns(100)
+        before = len(steps)
+        await turns(50)
+        assert len(steps) == before > 0
         broken.set()
