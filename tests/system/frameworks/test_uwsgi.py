@@ -4,6 +4,7 @@ import os
 import socket
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
@@ -47,7 +48,7 @@ call()
 def application(environ, start_response):
     call()
     start_response("200 OK", [])
-    return [b"ok"]
+    return [b"ok %d" % os.getpid()]
 """
 
 
@@ -55,6 +56,15 @@ def get(address):
     with closing(HTTPConnection(*address, timeout=HANG)) as connection:
         connection.request("GET", "/")
         return connection.getresponse().read()
+
+
+def call_both_workers(address):
+    """Return the distinct responses. A worker that has not responded may still be loading, and must not be stopped."""
+    responses, deadline = set(), time.monotonic() + HANG
+    with ThreadPoolExecutor(8) as pool:
+        while len(responses) < 2 and time.monotonic() < deadline:
+            responses.update(pool.map(get, [address] * 8))
+    return responses
 
 
 @pytest.mark.parametrize("option", ["--threads=1", "--threads=4", "--lazy-apps", "--py-call-uwsgi-fork-hooks"])
@@ -80,9 +90,8 @@ def test_workers_call_after_a_call_at_start_up_and_exit_without_errors(tmp_path,
             stderr=output,
         ) as uwsgi:
             try:
-                with ThreadPoolExecutor(8) as pool:
-                    responses = list(pool.map(get, [listener.getsockname()] * 8))
+                responses = call_both_workers(listener.getsockname())
             finally:
                 uwsgi.terminate()
-    assert responses == [b"ok"] * 8, log.read_text()
+    assert [response[:2] for response in responses] == [b"ok"] * 2, log.read_text()
     assert "Traceback" not in log.read_text()
