@@ -8,6 +8,8 @@ import sys
 from pathlib import Path
 
 _HERE = Path(__file__).resolve().parent
+_PROTOS = _HERE.parents[1] / "protos"
+_ORBIT = ("shared", "transactions", "consensus")
 _TYPES = ("string", "int64", "bool", "double")
 
 
@@ -33,10 +35,13 @@ def generate(folder: Path, *, large: bool) -> None:
     for name in ("shop.proto", "isolation/store.proto"):
         shutil.copy(_HERE / name, folder)
     protos = [str(path) for path in folder.glob("*.proto")]
+    orbit = [str(path) for name in _ORBIT for path in (_PROTOS / "orbit" / name).glob("*.proto")]
+    protoc = ["grpc_tools.protoc", f"--python_out={folder}", f"--grpc_python_out={folder}"]
     for command in (
         ["orbit_net.cli", "gen", f"--out={folder}/ours", *protos],
         ["orbit_net.cli", "gen", f"--out={folder}/arrays", "--arrays=shop.Vector.values", f"{folder}/shop.proto"],
-        ["grpc_tools.protoc", f"--python_out={folder}", f"--grpc_python_out={folder}", *protos],
+        [*protoc, *protos],
+        [*protoc, f"-I{_PROTOS}", *orbit],
     ):
         arguments = [sys.executable, "-m", *command, f"-I{folder}"]
         subprocess.run(arguments, cwd=_HERE.parents[1], stdout=subprocess.DEVNULL, check=False)

@@ -168,6 +168,7 @@ def _survival(samples: Samples, peer: str) -> str:
 
 _elapsed = partial(_relative, names=["ms"], unit=" ms")
 _rate = partial(_value, names=["rate"], unit="")
+_latency = partial(_value, names=["p50_us", "p99_us"])
 _TYPICAL = {
     "one-row": "1 row, one at a time",
     "rows-1": "1 row",
@@ -176,10 +177,68 @@ _TYPICAL = {
     "vectors": "16 vectors",
 }
 _LARGE = {"1,000 rows": _relative("rows-1000", unit=" ms", per=1_000)}
+_BULK = {"64 KiB": _relative("pipelined-64kib"), "1 MiB": _relative("pipelined-1mib")}
 _WEB = {"one at a time": "one-string", "16 in flight": "string"}
 _CALLERS = {"1 caller": "one", "64 callers": "many"}
 
 TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
+    "transports": (
+        "The four transports",
+        """*orbit_net* uses the services, the senders and the pool of `orbit_net.orbit_rs`. *grpcio* is a plain program
+        on `grpc.aio`, with the same protos and protobuf in C. It builds each message from tuples and sets a timeout,
+        but has no retries, metrics or checks of its input. One process serves all nodes.
+
+        The figures for `OpenStream` are per invocation, each of another actor. The targets of a Commit are on three
+        nodes.""",
+        {
+            "`OpenStream`, 64 in flight": _relative("stream"),
+            "pooled `Check`, 64 callers": _relative("check"),
+            "Prepare, 64 callers": _relative("prepare"),
+            "Commit to 10": _relative("targets-10"),
+            "heartbeat to 4": _relative("heartbeat"),
+        },
+    ),
+    "lists": (
+        "Large transactions",
+        """The same programs broadcast a Commit to many *targets*, or send one actor a Prepare with many *operations*.
+        *Changing* targets are taken in turn from 20,000 actors. The grpcio server awaits its participants one by one,
+        whereas in orbit_net a slow participant does not delay the others.""",
+        {
+            f"{size:,} {kind}": _relative(f"{kind}-{size}")
+            for kind in ("targets", "changing", "operations")
+            for size in (100, 1_000)
+        },
+    ),
+    "entries": (
+        "Appending Raft entries",
+        """The same programs send entries of 100 bytes. orbit_net's server is a real follower, with its log in memory.
+        The grpcio server only parses the entries and appends them to a queue.""",
+        {f"{size} entries": _relative(f"entries-{size}") for size in (64, 640)},
+    ),
+    "expected": (
+        "Rates and latencies beside those of Orbit-RS",
+        """The "Performance Characteristics" in the Orbit-RS documentation expect 10,000 to 50,000 requests a second on
+        one connection, and 80,000 of 1 kB where a link of 1 Gbit/s is the limit. On a local network, they expect a
+        latency of 0.5 to 1 ms at p50, and 2 to 5 ms at p99.
+
+        The table shows the same programs on one loopback connection, with 64 requests in flight or with 1 caller.
+        Orbit-RS also expects 100 to 500 kB per connection: see [memory](#memory-per-idle-connection).""",
+        {
+            "invocations of 1 kB per second": _rate("stream-1kb"),
+            "their p50/p99": _latency("stream-1kb"),
+            "checks per second": _rate("check"),
+            "check, p50/p99": _latency("check"),
+            "1 caller, p50/p99": _latency("one-check"),
+        },
+    ),
+    "pool": (
+        "The connection pool",
+        """The server echoes 100 bytes, with 64 calls in flight on asyncio. Every call has the pool's default timeout.
+
+        Orbit-RS expects 100,000 to 500,000 requests a second from ten connections. Here, one thread serves all of a
+        pool's connections, so more connections add no throughput (see [Floors](#floors)).""",
+        {"CPU": _relative("unary"), "calls/s": _rate("unary")},
+    ),
     "typical": (
         "Typical calls",
         """These calls imitate an application: the server builds a reply from Python values, and the client reads
@@ -279,6 +338,12 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
             "stream, pipelined": _relative("pipelined"),
         },
     ),
+    "bulk": (
+        "Streams of large messages",
+        """The server echoes a pipelined stream of raw bytes. The CPU time is per message.""",
+        _BULK,
+    ),
+    "bulk-tls": ("Streams of large messages over TLS", """These are the same streams, with TLS.""", _BULK),
     "link": (
         "A distant link",
         """The table shows how long transfers take over a simulated network, with default settings. A relay between
@@ -375,7 +440,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         },
     ),
     "options": (
-        "TLS, compression, pools and telemetry",
+        "TLS, compression and telemetry",
         """The table shows what each option costs, with one option enabled in each row. An orbit_net server echoes the
         requests of an orbit_net client, both on asyncio. The figures for traces include the cost of creating the
         caller's span context.""",
@@ -512,11 +577,16 @@ _HEADLINE = (
     ("Client/server CPU, reply of 1 row", "typical", "1 row"),
     ("100 rows", "typical", "100 rows"),
     ("1,000 rows", "typical", "1,000 rows"),
+    ("Actor invocation on `OpenStream`", "transports", "`OpenStream`, 64 in flight"),
+    ("Health check through the pool", "transports", "pooled `Check`, 64 callers"),
+    ("Prepare of a transaction", "transports", "Prepare, 64 callers"),
+    ("Raft heartbeat to 4 nodes", "transports", "heartbeat to 4"),
     ("Time for 16 MB at a round trip of 100 ms", "link", "stream down"),
     ("Useful work at twice the capacity", "overload", "at 2×"),
 )
 """The README's rows: each repeats two cells of the page, given by section and column."""
 _COMPARED = {
+    "transports": ("grpcio", "orbit_net, asyncio"),
     "typical": ("grpcio", "orbit_net, asyncio"),
     "link": ("grpcio", "orbit_net"),
     "overload": ("computes: grpc.aio", "computes: orbit_net, asyncio"),

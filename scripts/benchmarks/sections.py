@@ -66,6 +66,11 @@ _MESSAGES = [
     Peer("protobuf in Python", "messages", argument="{}_pb2", pure=True),
     Peer("orbit_net", "messages", argument="ours.{}"),
 ]
+_TRANSPORTS = [
+    Peer("grpcio", "benchmarks.transports.grpcio_client", "benchmarks.transports.grpcio_server"),
+    *_loops("orbit_net", "benchmarks.transports.orbit"),
+]
+_BULK = ("pipelined-64kib", "pipelined-1mib")
 _STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
 LOADS = ("0.8", "2", "5")
 
@@ -89,6 +94,22 @@ def _abused(name: str) -> list[Peer]:
 
 
 SECTIONS = {
+    "transports": Section(("stream", "check", "prepare", "targets-10", "heartbeat"), _TRANSPORTS, has_protos=True),
+    "lists": Section(
+        [f"{kind}-{size}" for kind in ("targets", "changing", "operations") for size in (100, 1_000)],
+        _TRANSPORTS,
+        has_protos=True,
+    ),
+    "entries": Section(("entries-64", "entries-640"), _TRANSPORTS, has_protos=True),
+    "expected": Section(("stream-1kb", "check", "one-check"), _TRANSPORTS, has_protos=True),
+    "pool": Section(
+        ("unary",),
+        [
+            Peer("channel with a timeout", "orbit_pool:NONE"),
+            Peer("pool of 1 connection", "orbit_pool:ONE"),
+            Peer("pool of 10 connections", "orbit_pool:TEN"),
+        ],
+    ),
     "typical": Section(
         (*_TYPICAL, "varied-100"),
         [_PB2[0], *_loops("orbit_net", "typical:OURS"), Peer("orbit_net, PyPy", "typical:OURS", pypy=True), *_PB2[1:]],
@@ -120,6 +141,8 @@ SECTIONS = {
             Peer("pygrpc-native", "orbit", "pygrpc", only=_UNARY),
         ],
     ),
+    "bulk": Section(_BULK, [Peer("grpcio", "grpcio_"), *_loops("orbit_net", "orbit")]),
+    "bulk-tls": Section(_BULK, [Peer("grpcio", "grpcio_tls"), *_loops("orbit_net", "orbit_tls")]),
     "link": Section(
         ("stream-down", "stream-up", "replies", "one-reply", "beside"),
         [
@@ -159,7 +182,6 @@ SECTIONS = {
             Peer("none", "orbit", only=("unary", "text")),
             Peer("TLS", "orbit_tls"),
             Peer("gzip", "orbit_gzip", only=("text",)),
-            Peer("pool of 10 connections", "orbit_pool:TEN"),
             Peer("metrics", "orbit_observed:METRICS"),
             Peer("traces, not sampled", "orbit_observed:NOT_SAMPLED"),
             Peer("traces, sampled", "orbit_observed:SAMPLED"),

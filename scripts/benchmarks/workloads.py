@@ -103,18 +103,18 @@ async def _ping_pong(connection: Connection, seconds: float) -> Figures:
     return figures
 
 
-async def _pipelined(connection: Connection, seconds: float) -> Figures:
+async def _pipelined(payload: bytes, connection: Connection, seconds: float) -> Figures:
     async def send() -> None:
-        await stream.send(_SMALL)
+        await stream.send(payload)
         while meter.count():
-            await stream.send(_SMALL)
+            await stream.send(payload)
         await stream.end()
 
     meter, echoes = Meter(seconds), 0
     async with connection.stream() as stream, anyio.create_task_group() as tasks:
         tasks.start_soon(send)
         async for reply in stream.messages:
-            check(reply, _SMALL)
+            check(reply, payload)
             echoes += 1
     check(echoes, meter.calls)
     return meter.figures()
@@ -126,7 +126,9 @@ ECHOES = {
     "3mb": partial(_unary, _LARGE, 1),
     "text": partial(_unary, _TEXT, 16),
     "ping-pong": _ping_pong,
-    "pipelined": _pipelined,
+    "pipelined": partial(_pipelined, _SMALL),
+    "pipelined-64kib": partial(_pipelined, _LARGE[: 1 << 16]),
+    "pipelined-1mib": partial(_pipelined, _LARGE[: 1 << 20]),
 }
 """The workloads of a :class:`Connection`."""
 SHARED = {

@@ -23,22 +23,23 @@ async def _echo(requests: Any, context: Any) -> AsyncGenerator[bytes, None]:
 
 
 @asynccontextmanager
-async def serve(unary: Any = _unary, stream: Any = _echo, **options: Any) -> AsyncGenerator[str, None]:
+async def serve(unary: Any = _unary, stream: Any = _echo, tls: Any = None, **options: Any) -> AsyncGenerator[str, None]:
     methods = {
         UNARY.rpartition("/")[2]: grpc.unary_unary_rpc_method_handler(unary),
         STREAM.rpartition("/")[2]: grpc.stream_stream_rpc_method_handler(stream),
     }
     server = grpc.aio.server(**options)
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, methods),))
-    port = server.add_insecure_port("127.0.0.1:0")
+    port = server.add_secure_port("127.0.0.1:0", tls) if tls else server.add_insecure_port("127.0.0.1:0")
     await server.start()
     yield f"127.0.0.1:{port}"
     await server.stop(grace=None)
 
 
 @asynccontextmanager
-async def connect(address: str, **options: Any) -> AsyncGenerator[Connection, None]:
-    async with grpc.aio.insecure_channel(address, **options) as channel:
+async def connect(address: str, tls: Any = None, **options: Any) -> AsyncGenerator[Connection, None]:
+    open_channel = partial(grpc.aio.secure_channel, credentials=tls) if tls else grpc.aio.insecure_channel
+    async with open_channel(address, **options) as channel:
         yield Connection(channel.unary_unary(UNARY), partial(_stream, channel.stream_stream(STREAM)))
 
 

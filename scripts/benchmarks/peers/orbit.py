@@ -26,8 +26,8 @@ class Raw:
 
 
 class EchoStub(Stub):
-    async def unary(self, request: bytes) -> bytes:
-        return await self._unary_unary(UNARY, request, bytes)
+    async def unary(self, request: bytes, timeout: float | None = None) -> bytes:
+        return await self._unary_unary(UNARY, request, bytes, timeout=timeout)
 
     def stream(self) -> ClientStream[bytes, bytes]:
         return self._stream_stream(STREAM, bytes, bytes)

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from math import ceil
+from types import SimpleNamespace
 
 from orbit_net.client import ConnectionPool, TransportConfig
 from orbit_net.server import ServerSettings
@@ -33,4 +35,12 @@ class _Pool:
             yield Connection(stub.unary)
 
 
+@asynccontextmanager
+async def _connect_without_pool(address: str) -> AsyncGenerator[Connection, None]:
+    async with orbit.connect(address) as connection:
+        yield Connection(partial(connection.unary, timeout=TransportConfig().request_timeout))
+
+
+NONE = SimpleNamespace(serve=orbit.serve, connect=_connect_without_pool)
+ONE = _Pool(1)
 TEN = _Pool(10)

@@ -1,0 +1,121 @@
+"""The API of Orbit-RS: the pool, the senders, the services, and Raft followers with their logs in memory."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from itertools import cycle
+
+from orbit_net import orbit_rs as api
+from orbit_net.proto.orbit import shared
+from orbit_net.raft import Entry, RaftService
+from orbit_net.server import Server
+from orbit_net.transactions import ParticipantRegistry, TransactionService
+
+from ..echo import Duplex
+from ..workloads import Workloads, check
+from .load import ACTORS, COMMAND, DATA, HOSTS, NODES, UNDO, Call, Participant, echo, workloads
+
+_ME = api.NodeId("client")
+_NODES = [api.NodeId(f"node-{n}") for n in range(NODES)]
+_ACTORS = [api.AddressableReference("Account", api.StringKey(f"account-{n}")) for n in range(ACTORS)]
+_HOMES = dict(zip(_ACTORS, cycle(_NODES[:HOSTS])))
+_ONLY_FOLLOWS = api.RaftConfig(election_timeout=(3_000, 6_000), heartbeat_interval=1_000, tick=100)
+_YES = api.TransactionVote.yes()
+
+
+@asynccontextmanager
+async def serve() -> AsyncGenerator[str, None]:
+    registries = {node: ParticipantRegistry() for node in _NODES}
+    for actor, node in _HOMES.items():
+        registries[node].add(actor, Participant(_YES))
+    addresses = []
+    async with AsyncExitStack() as stack:
+        for node in _NODES:
+            follower = await stack.enter_async_context(api.RaftConsensus(node, [node, _ME], _ONLY_FOLLOWS))
+            await follower.start(api.GrpcRaftTransport(node, {}))
+            services = [
+                api.OrbitConnectionService(node, echo),
+                api.OrbitHealthService(),
+                TransactionService(node, registries[node]),
+                RaftService(follower),
+            ]
+            server = await stack.enter_async_context(Server(services))
+            stack.callback(server.close)
+            addresses += await server.listen("127.0.0.1:0")
+        yield ",".join(addresses)
+
+
+@dataclass
+class _Resolver:
+    addresses: dict[api.NodeId, str]
+
+    async def resolve_node(self, node_id: api.NodeId) -> str:
+        return self.addresses[node_id]
+
+    async def resolve_addressable(self, reference: api.AddressableReference) -> api.NodeId:
+        return _HOMES[reference]
+
+
+@dataclass
+class _Client:
+    connections: api.ConnectionServiceStub
+    health: api.HealthServiceStub
+    sender: api.GrpcTransactionMessageSender
+    raft: api.GrpcRaftTransport
+    last_index: int = 0
+    shared = shared
+
+    @asynccontextmanager
+    async def stream(self) -> AsyncGenerator[Duplex, None]:
+        call = self.connections.open_stream()
+        yield Duplex(call.send_message, call.end, call.recv_message, call)
+        call.close()
+
+    async def check(self) -> None:
+        response = await self.health.check(shared.HealthCheckRequest(service="orbit"))
+        check(response.status, 1)
+
+    def prepare(self, operations: int) -> Call:
+        async def send() -> None:
+            response = await self.sender.send_message(actor, message)
+            check(response.vote.kind, _YES.kind)
+
+        actor = _ACTORS[0]
+        rows = [api.TransactionOperation.from_json(f"op-{n}", actor, "debit", DATA, UNDO) for n in range(operations)]
+        message = api.Prepare(api.TransactionId.new(_ME), rows)
+        return send
+
+    def commit(self, actors: range) -> Call:
+        async def broadcast() -> None:
+            results = await self.sender.broadcast_message(targets, message)
+            results.raise_for_failures()
+
+        targets = [_ACTORS[n] for n in actors]
+        message = api.Commit(api.TransactionId.new(_ME))
+        return broadcast
+
+    async def append(self, entries: int) -> None:
+        last = self.last_index
+        self.last_index += entries
+        rows = [Entry(1, last + n + 1, COMMAND) for n in range(entries)]
+        request = api.AppendEntriesRequest(1, _ME, last, min(last, 1), rows, last)
+        response = await self.raft.send_append_entries(_NODES[0], request)
+        check(response.success, True)
+
+    async def heartbeat(self) -> None:
+        responses = await self.raft.broadcast_heartbeat(_NODES, api.AppendEntriesRequest(1, _ME, 0, 0))
+        check(sum(response.success for response in responses), NODES)
+
+
+@asynccontextmanager
+async def connect(address: str) -> AsyncGenerator[Workloads, None]:
+    addresses = dict(zip(_NODES, address.split(","), strict=True))
+    async with (
+        api.ConnectionPool(api.TransportConfig()) as pool,
+        api.GrpcTransactionMessageSender(_ME, _Resolver(addresses)) as sender,
+        api.GrpcRaftTransport(_ME, addresses) as raft,
+    ):
+        channel = await pool.get_connection(addresses[_NODES[0]])
+        yield workloads(_Client(api.ConnectionServiceStub(channel), api.HealthServiceStub(channel), sender, raft))
