@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import operator
 import sys
-from collections import deque
-from typing import TYPE_CHECKING, Any, TypeVar
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._base.aio.steps import in_steps
 from orbit_net._base.aio.user_errors import escaping
 from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sized
 
     from anyio.abc import TaskGroup
-
-Item = TypeVar("Item")
 
 
 async def gather(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[tuple[Any, ...]]) -> None:
@@ -31,43 +29,65 @@ async def gather(task: Callable[..., Coroutine[Any, Any, Any]], rows: Iterable[t
     if not others:  # a task group costs about as much as a typical task
         await task(*first)
         return
-
-    async def run(*row: Any) -> None:
-        try:
-            await task(*row)
-        except BaseException as error:
-            if isinstance(escaping(error), anyio.get_cancelled_exc_class()):
-                raise
-            escaped.append(error)
-            group.cancel_scope.cancel()
-
     async with anyio.create_task_group() as group:
         for row in others:
-            group.start_soon(run, *row)
-        await run(*first)
+            group.start_soon(_run, group, escaped, task, row, name="orbit_net.gather")
+        await _run(group, escaped, task, first)
     if escaped:
-        try:
-            raise escaped[0]
-        finally:
-            del escaped[:]
+        _raise_first(escaped)
 
 
-async def for_all(task: Callable[[Item], Awaitable[None]], items: Sequence[Item], limit: int = sys.maxsize) -> None:
-    """Like :func:`gather`, for ``task(item)``, with at most ``limit`` running at a time.
+async def drain(work: Callable[[], Coroutine[Any, Any, None]], queue: Sized, limit: int = sys.maxsize) -> None:
+    """Run ``work()``, which takes items from ``queue`` until it is empty, in at most ``limit`` tasks.
 
-    Items whose task never waits are handled one after another. Tasks for the rest start only when one does wait.
+    The calling task handles the items one after another. Tasks for the rest start only when an item makes it wait, so
+    a slow item does not delay the others. Exceptions are raised as by :func:`gather`.
     """
-    left = deque(items)
+    if len(queue) < 2 or limit < 2:
+        await work()
+        return
+    escaped: list[BaseException] = []
+    context = copy_context()  # the other tasks must not inherit what the waiting item has set
+    is_alone = True
 
-    async def work() -> None:
-        while left:
-            await task(left.popleft())
+    async def add_workers() -> None:
+        if queue:
+            await gather(work, [()] * min(len(queue), limit - 1))
 
-    async def add_workers() -> None:  # first runs when the calling task waits, or has finished
-        if left:
-            await gather(work, [()] * min(len(left), limit - 1))
+    def after_step() -> None:
+        nonlocal is_alone
+        if queue and is_alone:
+            is_alone = False
+            context.run(group.start_soon, _run, group, escaped, add_workers, ())
 
-    await (work() if len(left) < 2 or limit < 2 else gather(operator.call, [(work,), (add_workers,)]))
+    async with anyio.create_task_group() as group:
+        await in_steps(_run(group, escaped, work, ()), _do_nothing, after_step)
+    if escaped:
+        _raise_first(escaped)
+
+
+async def _run(
+    group: TaskGroup, escaped: list[BaseException], task: Callable[..., Awaitable[Any]], row: tuple[Any, ...]
+) -> None:
+    """Await ``task(*row)``. If it fails, add its exception to ``escaped`` and cancel the group."""
+    try:
+        await task(*row)
+    except BaseException as error:
+        if isinstance(escaping(error), anyio.get_cancelled_exc_class()):
+            raise
+        escaped.append(error)
+        group.cancel_scope.cancel()
+
+
+def _raise_first(escaped: list[BaseException]) -> None:
+    try:
+        raise escaped[0]
+    finally:
+        del escaped[:]  # avoids a reference cycle through the traceback
+
+
+def _do_nothing() -> None:
+    pass
 
 
 async def run_then_cancel(action: Callable[[], Awaitable[None]], tasks: TaskGroup, failures: list[OrbitError]) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import anyio
 
+from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import Method, approves, check_awaitable, implements
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
@@ -17,7 +19,7 @@ from orbit_net.errors import ClusterError, OrbitError
 from orbit_net.model import NodeId, NodeInfo
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from orbit_net._cluster.directory.resolver import Directory, NodeResolver
     from orbit_net.model import AddressableReference, NodeStatus
@@ -62,9 +64,31 @@ class Lookup:
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
         """Return the node that owns an actor. Raises :class:`OrbitError`."""
+        return await self._ask(self._owner_query(), reference, NodeId)
+
+    async def resolve_all(self, references: Sequence[AddressableReference]) -> list[NodeId | OrbitError]:
+        """Return the owner of each actor, or the error of its lookup. Uncached owners are resolved concurrently."""
+        owners: list[Any] = list(map(self.cached_owner, references)) if self._caches else [None] * len(references)
+        unknown = deque([index for index, owner in enumerate(owners) if owner is None])
+
+        async def resolve() -> None:
+            query = self._owner_query()
+            while unknown:
+                index = unknown.popleft()
+                try:
+                    owners[index] = await self._ask(query, references[index], NodeId)
+                except OrbitError as error:
+                    owners[index] = error
+
+        if unknown:
+            await drain(resolve, unknown)
+        return owners
+
+    def _owner_query(self) -> Any:
+        """Return the directory's method that resolves an actor."""
         if self._has_routing_variants():
-            return await self._ask(self._directory._resolve_for_routing, reference, NodeId)  # noqa: SLF001
-        return await self._ask(self._directory.resolve_addressable, reference, NodeId)
+            return self._directory._resolve_for_routing  # noqa: SLF001
+        return self._directory.resolve_addressable
 
     async def claim(self, reference: AddressableReference, *, is_expected: bool = True) -> ActorClaim | None:
         """Return this node's claim on an actor, from a directory with leases. Raises :class:`OrbitError`.
@@ -189,7 +213,7 @@ class Lookup:
             except TypeError:
                 check_awaitable(getattr(question, "__qualname__", "each lookup of a directory"), pending)
                 raise
-            return _checked(answer, kind)
+            return answer if type(answer) is kind else _checked(answer, kind)
         except OrbitError:
             raise
         except BaseException as error:

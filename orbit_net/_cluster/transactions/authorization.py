@@ -15,7 +15,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_authorized, not_a_member
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.model.convert import required
-from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter, node_of
+from orbit_net._cluster.transactions.convert import TransactionMessageConverter, node_of
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -28,15 +28,15 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
-from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net._cluster.transactions.transaction_id import as_text, reference_of
 from orbit_net._cluster.transactions.transport import coordinator_of, is_by_hand
-from orbit_net.errors import ClusterError, DecodeError, LocalProtocolError, OrbitError
+from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError
 from orbit_net.net import Peer
 from orbit_net.security import MemberGate
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from orbit_net._cluster.transactions.behaviour import Participants
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionState
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.directory import NodeResolver
     from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.proto.orbit.transactions import Target
     from orbit_net.security import ClusterSecurity
 
 Value = TypeVar("Value")
@@ -351,7 +350,9 @@ class TransactionGate:
     ) -> tuple[NodeId, TransactionMessage]:
         """Decode and authorize a request, and return its sender and message. Raises :class:`GRPCError`."""
         name = type(request).__name__
-        caller = await self._callers.find(request.sender_node_id, partial(_sender, f"{name}.sender_node_id"))
+        caller = self._callers.known(request.sender_node_id)
+        if caller is None:
+            caller = await self._callers.find(request.sender_node_id, partial(_sender, f"{name}.sender_node_id"))
         message = self._read(caller, f"{name}.message", request.message, participants, coordinator)
         if self._provenance is not None and type(message) in _FIRST_MESSAGES:
             reason = await self._provenance.objection(caller, message.transaction_id, coordinator)
@@ -394,7 +395,10 @@ class TransactionGate:
         # Reject before decoding, which could be expensive.
         if not caller.listed and part is not None and (part.prepare is not None or part.read is not None):
             raise self._members.refusal(caller.peer, not_a_member(caller.node_id))
-        message = checked(lambda: required(field, TransactionMessageConverter.from_proto, part))
+        try:
+            message = required(field, TransactionMessageConverter.from_proto, part)
+        except DecodeError as error:
+            raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
         reason = self._objection(caller, message, participants, coordinator)
         if reason is not None:
             raise self._members.refusal(caller.peer, reason)
@@ -415,7 +419,7 @@ class TransactionGate:
             home = self._home(message, coordinator)
             if home is not None and home != sender:
                 return f"{message.participant} is hosted on {home}, not on {sender}"
-        elif type(message) in _ORDERS and identity.coordinator != sender:
+        elif type(message) in _ORDERS and identity.coordinator is not sender and identity.coordinator != sender:
             return f"{sender} does not coordinate {identity}"
         elif isinstance(message, Prepare) and not identity.log_id and identity.created_at > _latest():
             return f"the transaction of {sender} has a creation time in the future"
@@ -454,9 +458,12 @@ def checked(read: Callable[[], Value]) -> Value:
         raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
 
 
-def target_of(message: Target) -> AddressableReference:
-    """Return the actor that a request names. Raises :class:`GRPCError`."""
-    return checked(lambda: TargetConverter.from_proto(message))
+def targets_of(names: Iterable[tuple[str, str]]) -> list[AddressableReference]:
+    """Return the actors that a request names by type and key. Raises :class:`GRPCError`."""
+    try:
+        return [reference_of(actor_type, key) for actor_type, key in names]
+    except ConfigurationError as error:
+        raise GRPCError(Status.INVALID_ARGUMENT, f"Target.actor_type: {error}") from error
 
 
 def _sender(field: str, name: str) -> NodeId:

@@ -24,10 +24,17 @@ from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
-from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionVote, Vote
-from orbit_net._cluster.transactions.response import delivery_of
-from orbit_net._cluster.transactions.transaction_id import as_text
-from orbit_net._cluster.transactions.transport import MOST_TARGETS, BroadcastResult, Delivery, after_retries
+from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, new_acknowledge, new_vote
+from orbit_net._cluster.transactions.response import PLAIN_YES, delivery_of
+from orbit_net._cluster.transactions.transaction_id import as_text, name_of
+from orbit_net._cluster.transactions.transport import (
+    MOST_TARGETS,
+    BroadcastResult,
+    Delivery,
+    after_retries,
+    for_groups,
+    new_delivery,
+)
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.deadline import detached
@@ -228,8 +235,6 @@ def next_frame(waiting: deque[tuple[int, Part]], room: int, limit: float = math.
 Prepared: TypeAlias = "list[tuple[Exchange, int, NodeId, list[AddressableReference]]]"
 """For a transaction whose actors all voted yes: the exchange, request number, node and actors of each request."""
 
-_YES: Final = TransactionVote.yes()
-
 
 class CallNode(Protocol):
     """Sends a message to the actors of one node by a unary call."""
@@ -250,15 +255,21 @@ class CallNode(Protocol):
 class NodeMessage:
     """The part of a broadcast for one node, while it waits for its response until ``deadline``."""
 
-    __slots__ = ("_posted", "deadline", "exchange", "node", "number", "targets")
+    __slots__ = ("_posted", "deadline", "exchange", "message", "node", "number", "targets")
 
     def __init__(
-        self, posted: PostedBroadcast, node: NodeId, exchange: Exchange, targets: list[AddressableReference]
+        self,
+        posted: PostedBroadcast,
+        node: NodeId,
+        exchange: Exchange,
+        targets: list[AddressableReference],
+        message: TransactionMessage,
     ) -> None:
         self._posted = posted
         self.node = node
         self.exchange = exchange
         self.targets = targets
+        self.message = message
         self.deadline = posted.attempt_deadline
         self.number = 0
 
@@ -342,33 +353,37 @@ class PostedBroadcast:
             return False
         self._left = len(prepared)
         for exchange, number, node, targets in prepared:
-            part = NodeMessage(self, node, exchange, targets)
+            part = NodeMessage(self, node, exchange, targets, self._message)
             self._parts.append(part)
             exchange.commit(number, part)
         return True
 
     def send(self, groups: Mapping[NodeId, tuple[Exchange, list[AddressableReference]]]) -> bool:
         """Send each node its actors' part of the message. Returns False, without sending, if a part is too large."""
-        requests = [self._request(targets) for _, targets in groups.values()]
+        actors = [targets for _, targets in groups.values()]
+        messages = for_groups(self._message, actors)
+        requests = list(map(self._request, actors, messages))
         if any(size > exchange.largest for (_, size), (exchange, _) in zip(requests, groups.values(), strict=True)):
             return False
         self._left = len(groups)
-        for (node, (exchange, targets)), (request, size) in zip(groups.items(), requests, strict=True):
-            part = NodeMessage(self, node, exchange, targets)
+        for (node, (exchange, targets)), own, (request, size) in zip(groups.items(), messages, requests, strict=True):
+            part = NodeMessage(self, node, exchange, targets, own)
             self._parts.append(part)
             part.number = exchange.ask(request, size, part)
         return True
 
-    def _request(self, targets: list[AddressableReference]) -> tuple[ExchangeRequestProto, int]:
+    def _request(
+        self, targets: list[AddressableReference], message: TransactionMessage
+    ) -> tuple[ExchangeRequestProto, int]:
         """Return the request for one node, and the total length of its variable-size fields."""
-        message, timeout = self._message, self._milliseconds
+        timeout = self._milliseconds
         if not isinstance(message, Prepare):
             names = list(map(TargetConverter.to_proto, targets))
             size = len(message.reason) if isinstance(message, Abort) else 0
             size += sum(len(name.actor_type) + len(name.actor_key) for name in names)
             part = TransactionMessageConverter.to_proto(message)
             return ExchangeRequestProto(message=part, targets=names, timeout_ms=timeout), size
-        part = TransactionMessageConverter.to_proto(message.narrowed(targets))
+        part = TransactionMessageConverter.to_proto(message)
         assert part.prepare is not None
         size = 0
         for each in part.prepare.operations:
@@ -391,18 +406,17 @@ class PostedBroadcast:
         elif not answer.results:
             self.fall_back(part, None)
         else:
-            self._found.update(self._deliveries(part.targets, answer))
+            self._found.update(self._deliveries(part, answer))
             self._end()
 
     def _success(self, target: AddressableReference) -> Delivery:
         identity = self._message.transaction_id
         if isinstance(self._message, Prepare):
-            return Delivery(None, Vote(identity, as_text(target), _YES))
-        return Delivery(None, Acknowledge(identity, as_text(target)))
+            return new_delivery(None, new_vote(identity, as_text(target), PLAIN_YES), 0.0)
+        return new_delivery(None, new_acknowledge(identity, as_text(target), success=True, error=None), 0.0)
 
-    def _deliveries(
-        self, targets: list[AddressableReference], answer: ExchangeAnswerProto
-    ) -> dict[AddressableReference, Delivery]:
+    def _deliveries(self, part: NodeMessage, answer: ExchangeAnswerProto) -> dict[AddressableReference, Delivery]:
+        targets = part.targets
         try:
             if len(answer.results) != len(targets):
                 raise DecodeError(
@@ -410,17 +424,17 @@ class PostedBroadcast:
                 )
             return {
                 target: delivery_of(result, target, self._message)
-                for target, result in zip(self._in_order(targets), answer.results, strict=True)
+                for target, result in zip(self._in_order(targets, part.message), answer.results, strict=True)
             }
         except DecodeError as error:
             return dict.fromkeys(targets, Delivery(error))
 
-    def _in_order(self, targets: list[AddressableReference]) -> list[AddressableReference]:
+    def _in_order(self, targets: list[AddressableReference], message: TransactionMessage) -> list[AddressableReference]:
         """Return the targets in the server's order, which for a Prepare is that of their first operations."""
-        if not isinstance(self._message, Prepare):
+        if not isinstance(message, Prepare):
             return targets
-        places = {as_text(each.target_actor): place for place, each in enumerate(self._message.operations[::-1])}
-        return sorted(targets, key=lambda target: -places[as_text(target)])
+        places = {name_of(each.target_actor): place for place, each in enumerate(message.operations[::-1])}
+        return sorted(targets, key=lambda target: -places[name_of(target)])
 
     def fall_back(self, part: NodeMessage, error: OrbitError | None) -> None:
         """Fall back to a unary call for one node. ``error`` is that of the failed attempt, if there was one."""
@@ -438,7 +452,7 @@ class PostedBroadcast:
     async def _fall_back(self, part: NodeMessage, error: OrbitError | None) -> None:
         with anyio.CancelScope() as scope, detached():
             self._scopes.append(scope)
-            await self._call(part.node, part.targets, self._message, self.deadline, self._found, failed=error)
+            await self._call(part.node, part.targets, part.message, self.deadline, self._found, failed=error)
         self._end()
 
     def _end(self) -> None:

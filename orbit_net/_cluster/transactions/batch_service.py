@@ -16,7 +16,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
-from orbit_net._cluster.transactions.authorization import target_of
+from orbit_net._cluster.transactions.authorization import targets_of
 from orbit_net._cluster.transactions.batch_client import next_frame
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
@@ -296,7 +296,9 @@ def _is_plain(answer: TransactionMessage | None) -> bool:
 def _orders(message: TransactionMessage, targets: Sequence[Target]) -> Mapping[AddressableReference, Order] | None:
     """Split a Prepare, Commit or Abort by actor. Returns None for other messages and for too many targets."""
     if isinstance(message, (Commit, Abort)):
-        return dict.fromkeys(map(target_of, targets), message) if len(targets) <= MOST_TARGETS else None
+        if len(targets) > MOST_TARGETS:
+            return None
+        return dict.fromkeys(targets_of([(each.actor_type, each.actor_key) for each in targets]), message)
     if not isinstance(message, Prepare) or targets:
         return None
     own: dict[AddressableReference, list[TransactionOperation]] = {}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from orbit_net._base.contracts import Method, implements, is_written
 from orbit_net._base.public import set_module
-from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net._cluster.transactions.transaction_id import name_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -79,21 +79,21 @@ class ParticipantRegistry:
     """A registry of user-defined two-phase commit participants, by actor type and key. Keys are compared as text."""
 
     def __init__(self) -> None:
-        self._participants: dict[AddressableReference, TransactionParticipant] = {}
+        self._participants: dict[tuple[str, str], TransactionParticipant] = {}
 
     def add(self, reference: AddressableReference, participant: TransactionParticipant) -> None:
         """Register ``participant`` to receive the transaction messages for the actor ``reference``."""
         expected = "a TransactionParticipant. For a Behaviour, use TransactionNode.register()"
         implements("participant", participant, expected, _PARTICIPANT)
-        self._participants[as_text(reference)] = participant
+        self._participants[name_of(reference)] = participant
 
     def remove(self, reference: AddressableReference) -> None:
         """Unregister a participant, if it is registered."""
-        self._participants.pop(as_text(reference), None)
+        self._participants.pop(name_of(reference), None)
 
     def find(self, reference: AddressableReference) -> TransactionParticipant | None:
         """Return the transaction participant that is registered for an actor, or None."""
-        return self._participants.get(as_text(reference))
+        return self._participants.get(name_of(reference))
 
     def knowing(self, transaction_id: TransactionId) -> Iterator[TransactionParticipant]:
         """Yield the participants that may have taken part in a transaction.

@@ -34,10 +34,11 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
     VoteKind,
+    new_operation,
 )
-from orbit_net._cluster.transactions.transaction_id import TransactionId
+from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of, reference_of
 from orbit_net.errors import ConfigurationError, DecodeError
-from orbit_net.model import AddressableReference, NodeId, context_of, key_from_text
+from orbit_net.model import AddressableReference, NodeId, context_of
 from orbit_net.proto.orbit.transactions import (
     AbortMessage,
     AckMessage,
@@ -83,7 +84,10 @@ _parsed: Final = lru_cache(1_024)(NodeId.parse)
 
 
 def _actor(field: str, actor_type: str, key: str) -> AddressableReference:
-    return built(field, lambda: AddressableReference(actor_type, key_from_text(key)))
+    try:
+        return reference_of(actor_type, key)
+    except ConfigurationError as error:
+        raise DecodeError(f"{field}: {error}") from error
 
 
 @set_module("orbit_net.transactions")
@@ -93,7 +97,7 @@ class TargetConverter:
     @staticmethod
     def to_proto(reference: AddressableReference) -> Target:
         """Encode an actor reference."""
-        return Target(actor_type=reference.addressable_type, actor_key=str(reference.key))
+        return Target(*name_of(reference))
 
     @staticmethod
     def from_proto(message: Target) -> AddressableReference:
@@ -136,13 +140,15 @@ class TransactionOperationConverter:
     @staticmethod
     def to_proto(operation: TransactionOperation) -> TransactionOperationProto:
         """Encode one operation of a transaction."""
+        actor_type, key = name_of(operation.target_actor)
+        # Hot path: keywords would double the cost of the constructor.
         return TransactionOperationProto(
-            operation_id=operation.operation_id,
-            target_actor_type=operation.target_actor.addressable_type,
-            target_actor_key=str(operation.target_actor.key),
-            operation_type=operation.operation_type,
-            operation_data=operation.data_text,
-            compensation_data=operation.compensation_text,
+            operation.operation_id,
+            actor_type,
+            key,
+            operation.operation_type,
+            operation.data_text,
+            operation.compensation_text,
         )
 
     @staticmethod
@@ -163,7 +169,8 @@ class TransactionOperationConverter:
             raise DecodeError(f"{name}.{field}: {error}") from error
         except ValueError:
             _json(f"{name}.operation_data", message.operation_data)
-            _json(f"{name}.compensation_data", message.compensation_data or "null")
+            if message.compensation_data is not None:
+                _json(f"{name}.compensation_data", message.compensation_data)
             raise
 
 
@@ -229,7 +236,7 @@ class TransactionMessageConverter:
         of = TransactionIdConverter.to_proto(message.transaction_id)
         match message:
             case Prepare():
-                operations = list(map(TransactionOperationConverter.to_proto, message.operations))
+                operations = [TransactionOperationConverter.to_proto(each) for each in message.operations]
                 timeout = _milliseconds(message.timeout)
                 prepare = PrepareMessage(transaction_id=of, operations=operations, timeout_ms=timeout)
                 return TransactionMessageProto(prepare=prepare)
@@ -277,13 +284,41 @@ def _id(field: str, part: Any) -> TransactionId:
     return required(f"{field}.transaction_id", TransactionIdConverter.from_proto, part.transaction_id)
 
 
+def _valid_operations(rows: list[TransactionOperationProto]) -> list[TransactionOperation] | None:
+    """Decode operations as their converter does, but return None where it might raise.
+
+    Consecutive operations of one actor share its reference.
+    """
+    operations = []
+    actor = actor_type = key = None
+    try:
+        for row in rows:
+            if actor is None or row.target_actor_key != key or row.target_actor_type != actor_type:
+                actor_type = row.target_actor_type
+                key = row.target_actor_key
+                actor = reference_of(actor_type, key)
+            name = row.operation_id
+            kind = row.operation_type
+            if not (name and kind and type(name) is str and type(kind) is str):
+                return None
+            text = row.operation_data
+            undo_text = row.compensation_data
+            undo = None if undo_text is None else read_json(undo_text)
+            operations.append(new_operation(name, actor, kind, read_json(text), undo, text, undo_text))
+    except (AttributeError, ConfigurationError, TypeError, ValueError):
+        return None
+    return operations
+
+
 def _prepare(field: str, part: PrepareMessage) -> Prepare:
-    operations = tuple(
-        required(f"{field}.operations[{place}]", TransactionOperationConverter.from_proto, operation)
-        for place, operation in enumerate(part.operations)
-    )
+    operations = _valid_operations(part.operations)
+    if operations is None:  # the converter names the invalid field
+        operations = [
+            required(f"{field}.operations[{place}]", TransactionOperationConverter.from_proto, operation)
+            for place, operation in enumerate(part.operations)
+        ]
     identity = _id(field, part)
-    return built(f"{field}.timeout_ms", lambda: Prepare(identity, operations, part.timeout_ms / 1_000))
+    return built(f"{field}.timeout_ms", lambda: Prepare(identity, tuple(operations), part.timeout_ms / 1_000))
 
 
 def _vote(field: str, part: VoteMessage) -> Vote:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.gather import for_all, gather
+from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
@@ -19,22 +20,26 @@ from orbit_net._base.validation import Timeout, invalid_argument, timeout_of
 from orbit_net._cluster.directory.lookup import Lookup, check_resolver
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.batch_client import ExchangePool
-from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
-from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
+from orbit_net._cluster.transactions.convert import TransactionMessageConverter
+from orbit_net._cluster.transactions.core.messages import QueryStatus
 from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
+from orbit_net._cluster.transactions.transaction_id import name_of
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
     BroadcastResult,
     Delivery,
     after_retries,
     for_each,
+    for_groups,
     retry_table,
 )
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageRequest,
+    Target,
     TransactionMessageRequest,
 )
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
@@ -51,7 +56,7 @@ if TYPE_CHECKING:
     from orbit_net.client import ChannelSettings, OutgoingCall, PoolStats, RetryPolicy, TlsConfig
     from orbit_net.directory import NodeResolver
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.model import AddressableReference
     from orbit_net.security import ClusterSecurity
 
 
@@ -205,7 +210,7 @@ class GrpcTransactionMessageSender(Openable):
         # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
         # transaction of format 1, which has no log ID, is still being prepared.
         manual = not message.transaction_id.log_id and not isinstance(message, QueryStatus)
-        response = await self._response(self._by_hand(message.transaction_id, call) if manual else call, request)
+        response = await self._response(call, request, message.transaction_id if manual else None)
         delivery = delivery_of(response, target, message)
         if _log.isEnabledFor(logging.DEBUG):
             kind, took = type(message).__name__, delivery.processing_time * 1_000
@@ -244,21 +249,24 @@ class GrpcTransactionMessageSender(Openable):
             timeout: Limit over all attempts, in seconds or as a timedelta.
         """
         try:
-            wanted = tuple(dict.fromkeys(targets))
+            found: dict[AddressableReference, Any] = dict.fromkeys(targets)  # each gets its Delivery below
         except TypeError:
             if isinstance(targets, Iterable):
                 raise
             raise invalid_argument("targets", targets, "a list of AddressableReference") from None
-        found: dict[AddressableReference, Delivery] = {}
-        by_node = {node: list(wanted)} if node is not None else await self._grouped(wanted, found)
-        requests = [
-            (where, group[first : first + MOST_TARGETS], message, timeout, found, self._retry_policy(message))
+        wanted = list(found)
+        by_node = {node: wanted} if node is not None else await self._grouped(wanted, found)
+        parts = [
+            (where, group[first : first + MOST_TARGETS])
             for where, group in by_node.items()
             for first in range(0, len(group), MOST_TARGETS)
         ]
-        if requests:
+        if parts:
+            policy = self._retry_policy(message)
+            messages = for_groups(message, [group for _, group in parts])
+            requests = [(*part, own, timeout, found, policy) for part, own in zip(parts, messages, strict=True)]
             await gather(self._to_node, requests)
-        result = BroadcastResult({target: found[target] for target in wanted})
+        result = BroadcastResult(found)
         self._log_broadcast(type(message).__name__, frozenset(by_node), result)
         return result
 
@@ -316,30 +324,31 @@ class GrpcTransactionMessageSender(Openable):
         self, targets: Sequence[AddressableReference], found: dict[AddressableReference, Delivery]
     ) -> dict[NodeId, list[AddressableReference]]:
         """Group the targets by node, resolving uncached ones concurrently. Failures are recorded in ``found``."""
-        cached = self._lookup.cached_owner
-        places: dict[AddressableReference, NodeId | None] = {target: cached(target) for target in targets}
-
-        async def resolve(target: AddressableReference) -> None:
-            try:
-                places[target] = await self._lookup.resolve_addressable(target)
-            except OrbitError as error:
-                found[target] = Delivery(error)
-
-        await for_all(resolve, [target for target, place in places.items() if place is None])
-        groups: dict[NodeId, list[AddressableReference]] = {}
-        for target, place in places.items():
-            if place is not None:
-                groups.setdefault(place, []).append(target)
+        groups: defaultdict[NodeId, list[AddressableReference]] = defaultdict(list)
+        for target, owner in zip(targets, await self._lookup.resolve_all(targets), strict=True):
+            if isinstance(owner, NodeId):
+                groups[owner].append(target)
+            else:
+                found[target] = Delivery(owner)
         return groups
 
     async def _stub(self, node: NodeId, policy: RetryPolicy | None) -> TransactionServiceStub:
+        # The pool's checkpoint keeps a caller that is already cancelled from sending.
         connection = await self.pool.get_connection(await self._lookup.resolve_node(node))
         return TransactionServiceStub(connection, retry=policy or False)
 
     async def _response(
-        self, call: Awaitable[Response], request: TransactionMessageRequest | BroadcastMessageRequest
+        self,
+        call: Awaitable[Response],
+        request: TransactionMessageRequest | BroadcastMessageRequest,
+        manual: TransactionId | None,
     ) -> Response:
-        """Await a unary call with its retries, and raise its error as :func:`after_retries` returns it."""
+        """Await a unary call with its retries, and raise its error as :func:`after_retries` returns it.
+
+        ``manual`` is a manually coordinated transaction. It is registered meanwhile, so that it can be verified.
+        """
+        if manual is not None:
+            self.by_hand[manual] = self.by_hand.get(manual, 0) + 1
         try:
             return await call
         except RpcError as error:
@@ -347,16 +356,11 @@ class GrpcTransactionMessageSender(Openable):
             if error.status is not Status.RESOURCE_EXHAUSTED or len(bytes(request)) > self.pool.config.max_message_size:
                 raise
             raise after_retries(error) from error.__cause__
-
-    async def _by_hand(self, transaction_id: TransactionId, call: Awaitable[Response]) -> Response:
-        """Await a call while its manually coordinated transaction is registered, so that it can be verified."""
-        self.by_hand[transaction_id] = self.by_hand.get(transaction_id, 0) + 1
-        try:
-            return await call
         finally:
-            self.by_hand[transaction_id] -= 1
-            if not self.by_hand[transaction_id]:
-                del self.by_hand[transaction_id]
+            if manual is not None:
+                others = self.by_hand.pop(manual) - 1
+                if others:
+                    self.by_hand[manual] = others
 
     async def _to_node(
         self,
@@ -367,15 +371,12 @@ class GrpcTransactionMessageSender(Openable):
         found: dict[AddressableReference, Delivery],
         policy: RetryPolicy | None,
     ) -> None:
-        """Send one request to a node, and record each target's outcome in ``found``."""
-        if isinstance(message, Prepare):
-            # Send each node only its own operations.
-            message = message.narrowed(targets)
+        """Send a node its part of a message, and record each target's outcome in ``found``."""
         try:
             stub = await self._stub(node, policy)
             request = BroadcastMessageRequest(
                 sender_node_id=str(self.node_id),
-                targets=list(map(TargetConverter.to_proto, targets)),
+                targets=[Target(*name_of(target)) for target in targets],
                 message=TransactionMessageConverter.to_proto(message),
                 timeout_ms=self._milliseconds(timeout),
                 inline_reply=True,
@@ -383,7 +384,7 @@ class GrpcTransactionMessageSender(Openable):
             )
             call = stub.broadcast_transaction_message(request, timeout=_seconds(timeout))
             identity = message.transaction_id
-            response = await self._response(call if identity.log_id else self._by_hand(identity, call), request)
+            response = await self._response(call, request, None if identity.log_id else identity)
             deliveries = deliveries_of(response, targets, message)
         except BaseException as raised:  # noqa: BLE001 - an interceptor may raise anything
             error = contained(raised, node, _log)

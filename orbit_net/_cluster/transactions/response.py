@@ -5,9 +5,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
-from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, TransactionVote, Vote
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Commit,
+    Prepare,
+    TransactionVote,
+    new_acknowledge,
+    new_vote,
+)
 from orbit_net._cluster.transactions.transaction_id import as_text
-from orbit_net._cluster.transactions.transport import Delivery
+from orbit_net._cluster.transactions.transport import Delivery, new_delivery
 from orbit_net.errors import DecodeError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -22,22 +29,8 @@ if TYPE_CHECKING:
     )
 
 
-_YES: Final = TransactionVote.yes()
-
-
-def is_agreement(reply: TransactionMessage | None, message: TransactionMessage) -> bool:
-    """Return whether ``reply`` to ``message`` is the usual one, for which a response only sets ``agreed``."""
-    if type(reply) is Acknowledge:
-        return reply.success and reply.error is None and type(message) in (Commit, Abort)
-    return type(reply) is Vote and reply.vote == _YES and type(message) is Prepare
-
-
-def _agreement(target: AddressableReference, message: TransactionMessage) -> TransactionMessage:
-    if type(message) in (Commit, Abort):
-        return Acknowledge(message.transaction_id, as_text(target))
-    if type(message) is Prepare:
-        return Vote(message.transaction_id, as_text(target), _YES)
-    raise DecodeError(f"TransactionMessageResponse.agreed: it does not answer a {type(message).__name__}")
+PLAIN_YES: Final = TransactionVote.yes()
+"""The vote for which a response only sets ``agreed``."""
 
 
 def delivery_of(
@@ -48,9 +41,15 @@ def delivery_of(
     if response.reply is not None:
         reply = _reply(response.reply, target, message)
     elif response.agreed:
-        reply = _agreement(target, message)
+        kind = type(message)
+        if kind is Prepare:
+            reply = new_vote(message.transaction_id, as_text(target), PLAIN_YES)
+        elif kind is Commit or kind is Abort:
+            reply = new_acknowledge(message.transaction_id, as_text(target), success=True, error=None)
+        else:
+            raise DecodeError(f"TransactionMessageResponse.agreed: it does not answer a {kind.__name__}")
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
-    return Delivery(error, reply, response.processing_time_ms / 1_000)
+    return new_delivery(error, reply, response.processing_time_ms / 1_000)
 
 
 def _reply(

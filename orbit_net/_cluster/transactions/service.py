@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
@@ -11,13 +12,13 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
-from orbit_net._base.aio.gather import for_all
+from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import Method, check_awaitable, implements
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
-from orbit_net._cluster.transactions.authorization import TransactionGate, checked, target_of
+from orbit_net._cluster.transactions.authorization import TransactionGate, checked, targets_of
 from orbit_net._cluster.transactions.batch_service import ExchangeService
 from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant
 from orbit_net._cluster.transactions.convert import (
@@ -39,7 +40,7 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
-from orbit_net._cluster.transactions.response import is_agreement
+from orbit_net._cluster.transactions.response import PLAIN_YES
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
@@ -53,7 +54,6 @@ from orbit_net.proto.orbit.transactions import (
     BroadcastMessageResponse,
     HealthCheckResponse,
     HealthCheckResponseStatus,
-    Target,
     TransactionMessageResponse,
     TransactionStatusResponse,
 )
@@ -156,7 +156,7 @@ class TransactionService(TransactionServiceBase):
         Fails with INVALID_ARGUMENT if it is malformed, or NOT_FOUND for an unknown target.
         """
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
-        reference = target_of(Target(actor_type=request.target_actor_type, actor_key=request.target_actor_key))
+        [reference] = targets_of([(request.target_actor_type, request.target_actor_key)])
         if self._elsewhere(reference, message):
             raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
         [own] = for_each(message, [reference])
@@ -171,17 +171,18 @@ class TransactionService(TransactionServiceBase):
             text = f"{len(request.targets)} exceed the limit of {MOST_TARGETS} per request"
             raise GRPCError(Status.INVALID_ARGUMENT, f"BroadcastMessageRequest.targets: {text}")
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
-        # Deliver once to a target that is listed twice.
-        named = {(each.actor_type, each.actor_key): each for each in request.targets}
-        targets = list(map(target_of, named.values()))
-        answers: dict[tuple[str, str], TransactionMessageResponse] = {}
+        names = [(each.actor_type, each.actor_key) for each in request.targets]
+        answers: dict[tuple[str, str], Any] = dict.fromkeys(names)  # deliver once to a target that is listed twice
+        targets = targets_of(answers)
+        queue = deque(zip(answers, targets, for_each(message, targets), strict=True))
 
-        async def deliver(row: tuple[tuple[str, str], AddressableReference, TransactionMessage]) -> None:
-            name, target, own = row
-            answers[name] = await self._deliver(target, own, sender, request)
+        async def deliver() -> None:
+            while queue:
+                name, target, own = queue.popleft()
+                answers[name] = await self._deliver(target, own, sender, request)
 
-        await for_all(deliver, list(zip(named, targets, for_each(message, targets), strict=True)), _CONCURRENT_TARGETS)
-        results = [answers[each.actor_type, each.actor_key] for each in request.targets]
+        await drain(deliver, queue, _CONCURRENT_TARGETS)
+        results = [answers[name] for name in names]
         failed = [
             f"{each.actor_type}/{each.actor_key}: {result.error_message}"
             for each, result in zip(request.targets, results, strict=True)
@@ -264,7 +265,22 @@ class TransactionService(TransactionServiceBase):
         began, inline = self._clock(), request.inline_reply
         reply: TransactionMessage | None = None
         try:
-            reply = await self._dispatch(target, message, sender)
+            # A usual reply is not built if the response only needs to set ``agreed``.
+            brief = inline and request.accepts_agreed
+            identity = message.transaction_id
+            if isinstance(message, Commit):
+                reply = await _acknowledged(identity, target, self._participant(target).commit(identity), brief=brief)
+            elif isinstance(message, Prepare):
+                reply = await self._vote(target, message, brief=brief)
+            elif isinstance(message, Abort):
+                order = self._participant(target).abort(identity, message.reason)
+                reply = await _acknowledged(identity, target, order, brief=brief)
+            else:
+                brief = False
+                reply = await self._dispatch(target, message, sender)
+            if brief and reply is None:
+                # Hot path: keywords would double the cost of the constructor.
+                return TransactionMessageResponse(True, "", int((self._clock() - began) * 1_000), None, True)
             if not inline and reply is not None:
                 await self._answer(reply, coordinated=self._is_for_coordinator(target, message))
             # Orbit-RS reads only the success flag, not the reply.
@@ -276,17 +292,30 @@ class TransactionService(TransactionServiceBase):
             if self._serving:  # otherwise the cause was already logged once
                 _log.error("participant %s failed to process %s", target, type(message).__name__, exc_info=True)
             error = f"{target} failed"
-        agreed = inline and request.accepts_agreed and is_agreement(reply, message)
         return TransactionMessageResponse(
             success=not error,
             error_message=error,
             processing_time_ms=int((self._clock() - began) * 1_000),
-            reply=TransactionMessageConverter.to_proto(reply) if inline and reply is not None and not agreed else None,
-            agreed=agreed,
+            reply=TransactionMessageConverter.to_proto(reply) if inline and reply is not None else None,
         )
 
+    async def _vote(self, target: AddressableReference, message: Prepare, *, brief: bool) -> Vote | None:
+        """Prepare a participant and return its vote. With ``brief``, a plain yes is returned as None."""
+        pending = self._participant(target).prepare(message.transaction_id, message.operations, message.timeout)
+        try:
+            vote: object = await pending
+        except TypeError:
+            check_awaitable("prepare()", pending)
+            raise
+        if brief and isinstance(vote, TransactionVote) and vote == PLAIN_YES:
+            return None
+        return Vote(message.transaction_id, target, _checked_type(vote, TransactionVote))
+
     async def _dispatch(
-        self, target: AddressableReference, message: TransactionMessage, sender: NodeId
+        self,
+        target: AddressableReference,
+        message: Vote | Acknowledge | QueryStatus | StatusResponse | Read | ActorState,
+        sender: NodeId,
     ) -> TransactionMessage | None:
         """Pass a message to its participant or the coordinator, and return the reply."""
         identity = message.transaction_id
@@ -303,19 +332,6 @@ class TransactionService(TransactionServiceBase):
                 if state is None:
                     raise TransactionRefused(f"{target} does not know the transaction {identity}")
                 return StatusResponse(identity, _checked_type(state, TransactionState))
-            case Prepare():
-                participant = self._participant(target)
-                pending = participant.prepare(identity, message.operations, message.timeout)
-                try:
-                    vote = await pending
-                except TypeError:
-                    check_awaitable("prepare()", pending)
-                    raise
-                return Vote(identity, target, _checked_type(vote, TransactionVote))
-            case Commit():
-                return await _acknowledged(identity, target, self._participant(target).commit(identity))
-            case Abort(reason=reason):
-                return await _acknowledged(identity, target, self._participant(target).abort(identity, reason))
             case Read():
                 participant = self._participant(target)
                 if not isinstance(participant, ReadableParticipant):
@@ -392,8 +408,13 @@ class TransactionService(TransactionServiceBase):
         return f"<TransactionService of {self.node_id}, {self.participants!r}>"
 
 
-async def _acknowledged(identity: TransactionId, target: AddressableReference, order: Awaitable[None]) -> Acknowledge:
-    """Execute a decision. Only a permanent rejection becomes a negative acknowledgement."""
+async def _acknowledged(
+    identity: TransactionId, target: AddressableReference, order: Awaitable[None], *, brief: bool = False
+) -> Acknowledge | None:
+    """Execute a decision. Only a permanent rejection becomes a negative acknowledgement.
+
+    With ``brief``, a positive acknowledgement is returned as None.
+    """
     try:
         await order
     except TypeError:
@@ -402,7 +423,7 @@ async def _acknowledged(identity: TransactionId, target: AddressableReference, o
     # Other exceptions propagate without an acknowledgement, so the coordinator resends the decision.
     except TransactionRefused as error:
         return Acknowledge(identity, as_text(target), success=False, error=str(error))
-    return Acknowledge(identity, as_text(target))
+    return None if brief else Acknowledge(identity, as_text(target))
 
 
 def _checked_type(given: Any, kind: type[T]) -> T:

@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.model.frozen import builder
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -17,8 +18,11 @@ from orbit_net._cluster.transactions.core.messages import (
     Read,
     StatusResponse,
     TransactionMessage,
+    TransactionOperation,
     Vote,
+    new_prepare,
 )
+from orbit_net._cluster.transactions.transaction_id import name_of
 from orbit_net.errors import CallReset, NetworkError, RpcError
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.status import Status
@@ -100,6 +104,25 @@ def for_each(message: TransactionMessage, targets: Sequence[AddressableReference
     return message.for_each(targets) if isinstance(message, Prepare) else [message] * len(targets)
 
 
+def for_groups(
+    message: TransactionMessage, groups: Sequence[Sequence[AddressableReference]]
+) -> Sequence[TransactionMessage]:
+    """Return the message of each group of targets. A Prepare is split in one pass over its operations."""
+    if not isinstance(message, Prepare):
+        return [message] * len(groups)
+    # The keys 42 and "42" have the same name, and may be in different groups.
+    receivers: dict[tuple[str, str], tuple[int, ...]] = {}
+    for index, group in enumerate(groups):
+        only_this = (index,)
+        for name in set(map(name_of, group)):
+            receivers[name] = receivers.get(name, ()) + only_this
+    kept: list[list[TransactionOperation]] = [[] for _ in groups]
+    for operation in message.operations:
+        for index in receivers.get(name_of(operation.target_actor), ()):
+            kept[index].append(operation)
+    return [new_prepare(message.transaction_id, tuple(own), message.timeout) for own in kept]
+
+
 def is_by_hand(sender: TransactionMessageSender | None, transaction_id: TransactionId) -> bool:
     """Return whether ``sender`` has a message in flight for this manually coordinated transaction."""
     return transaction_id in getattr(sender, "by_hand", ())
@@ -116,6 +139,9 @@ class Delivery:
     error: OrbitError | None = None
     reply: TransactionMessage | None = None
     processing_time: float = 0.0
+
+
+new_delivery: Final = builder(Delivery)
 
 
 @set_module("orbit_net.transactions")
@@ -138,7 +164,7 @@ class BroadcastResult:
     @property
     def reached_nobody(self) -> bool:
         """Whether the broadcast addressed at least one actor, and failed for all of them."""
-        return bool(self.deliveries) and len(self.failed) == len(self.deliveries)
+        return bool(self.deliveries) and all(each.error is not None for each in self.deliveries.values())
 
     def counts(self) -> dict[str, int]:
         """Return the number of actors to which the broadcast was ``delivered``, and for which it ``failed``."""

@@ -2,6 +2,7 @@
 
 import pickle
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
@@ -500,3 +501,17 @@ async def test_each_attempt_to_a_silent_node_gets_the_full_request_timeout(messa
         server.close()
         await network.close()
         tasks.cancel_scope.cancel()
+
+
+async def test_cancelled_caller_sends_nothing_on_an_open_connection():
+    service = Scripted()
+    async with sending(a=service) as (sender, _):
+        await sender.send_message(actor("a"), Commit(ID))
+        sender.resolver.resolve_node = AsyncMock(return_value=await sender.resolver.resolve_node(NodeId("a")))
+        with anyio.CancelScope() as scope:
+            scope.cancel()
+            await sender.send_message(actor("a"), Abort(ID), node=NodeId("a"))
+        await sender.send_message(actor("a"), Commit(ID))
+        assert scope.cancelled_caught
+        assert len(service.heard) == 2
+        assert (await sender.get_stats()).total_requests == 2

@@ -11,7 +11,8 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Seconds, invalid_argument, seconds, settle
-from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
+from orbit_net._cluster.model.frozen import builder
+from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference
 
@@ -211,22 +212,22 @@ class Prepare:
 
     def operations_of(self, targets: Iterable[AddressableReference]) -> tuple[TransactionOperation, ...]:
         """Return the operations of the given participants, in order."""
-        wanted = {as_text(target) for target in targets}
-        return tuple(operation for operation in self.operations if as_text(operation.target_actor) in wanted)
+        wanted = set(map(name_of, targets))
+        return tuple([operation for operation in self.operations if name_of(operation.target_actor) in wanted])
 
     def narrowed(self, targets: Iterable[AddressableReference]) -> Prepare:
         """Return a Prepare with only the operations of the given participants."""
         kept = self.operations_of(targets)
-        return self if len(kept) == len(self.operations) else Prepare(self.transaction_id, kept, self.timeout)
+        return self if len(kept) == len(self.operations) else new_prepare(self.transaction_id, kept, self.timeout)
 
     def for_each(self, targets: Sequence[AddressableReference]) -> list[Prepare]:
         """Return one Prepare per participant, each with only that participant's operations."""
         if len(targets) == 1:
             return [self.narrowed(targets)]
-        own: dict[AddressableReference, list[TransactionOperation]] = {}
+        own: dict[tuple[str, str], list[TransactionOperation]] = {}
         for operation in self.operations:
-            own.setdefault(as_text(operation.target_actor), []).append(operation)
-        return [Prepare(self.transaction_id, tuple(own.get(as_text(each), ())), self.timeout) for each in targets]
+            own.setdefault(name_of(operation.target_actor), []).append(operation)
+        return [new_prepare(self.transaction_id, tuple(own.get(name_of(each), ())), self.timeout) for each in targets]
 
 
 @set_module("orbit_net.transactions")
@@ -305,3 +306,8 @@ TransactionMessage: TypeAlias = (
     Prepare | Vote | Commit | Abort | Acknowledge | QueryStatus | StatusResponse | Read | ActorState
 )
 """Any message of two-phase commit."""
+
+new_acknowledge: Final = builder(Acknowledge)
+new_operation: Final = builder(TransactionOperation)
+new_prepare: Final = builder(Prepare)
+new_vote: Final = builder(Vote)

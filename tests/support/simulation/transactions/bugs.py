@@ -216,7 +216,7 @@ BUGS = {
     ),
     # --- messages
     "each participant gets the operations of all": Bug(
-        Prepare, "for_each", "own.get(as_text(each), ())", "self.operations"
+        Prepare, "for_each", "own.get(name_of(each), ())", "self.operations"
     ),
     "a participant gets one operation of several": Bug(
         Prepare, "operations_of", "self.operations if", "self.operations[:1] if"
