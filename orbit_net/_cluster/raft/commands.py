@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._cluster.model.frozen import builder
 from orbit_net.errors import CodecError, ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId
 
@@ -101,14 +102,17 @@ def decode_command(data: bytes) -> RaftCommand:
     if value == "HeartBeat":
         return HeartBeat()
     if isinstance(value, dict) and len(value) == 1:
-        [(kind, fields)] = value.items()
+        [kind] = value
         if kind in _KNOWN:
             try:
-                return _KNOWN[kind](fields)
+                return _KNOWN[kind](value[kind])
             except (KeyError, TypeError, AttributeError, ConfigurationError, CodecError) as error:
                 raise DecodeError(f"invalid {kind} command {data[:100]!r}: {error!r}") from error
     # An unknown kind belongs to the application or to a later version. It must not block the log.
-    return UserCommand(value)
+    return _new_user_command(value)
+
+
+_new_user_command = builder(UserCommand)
 
 
 def _node(node_id: NodeId) -> dict[str, str]:

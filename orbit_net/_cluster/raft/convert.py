@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.model.frozen import builder
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -44,6 +45,10 @@ if TYPE_CHECKING:
 
 _NO_OP: Final = '"HeartBeat"'
 _ANY_TERM: Final = 2**63
+
+_new_entry: Final = builder(Entry)
+_new_request: Final = builder(AppendEntriesRequest)
+_new_response: Final = builder(AppendEntriesResponse)
 
 
 @lru_cache(256)  # every message repeats one of a few short names
@@ -120,8 +125,9 @@ def vote_response_from_proto(message: VoteResponseProto, target: str) -> VoteRes
 def append_to_proto(request: AppendEntriesRequest, *, packed: bool = False) -> AppendEntriesRequestProto:
     """Encode an AppendEntries request. Only orbit_net peers understand ``packed`` entries."""
     # The packed form is the storage format, which has no field for the trace context.
-    for entry in request.entries:
-        packed = packed and not entry.context
+    if packed:
+        for entry in request.entries:
+            packed = packed and not entry.context
     return AppendEntriesRequestProto(
         term=request.term,
         leader_id=request.sender,
@@ -151,7 +157,7 @@ def append_from_proto(message: AppendEntriesRequestProto, target: str) -> Append
                 f"of term {term} to {message.term}"
             )
         term = entry.term
-    return AppendEntriesRequest(
+    return _new_request(
         message.term,
         node_name(message.leader_id),
         target,
@@ -161,6 +167,7 @@ def append_from_proto(message: AppendEntriesRequestProto, target: str) -> Append
         message.leader_commit,
         message.context,
         message.admitted_log,
+        keeps_log=True,
     )
 
 
@@ -197,7 +204,7 @@ def append_response_from_proto(
             raise DecodeError("cannot decode an AppendEntries response that has no match index without its request")
         context, rejected, term = request.context, request.prev_log_index, _ANY_TERM
         match = rejected + len(request.entries) if message.success else min(rejected, message.last_log_index + 1) - 1
-    return AppendEntriesResponse(
+    return _new_response(
         message.term,
         node_name(message.follower_id),
         target,
@@ -264,19 +271,15 @@ def message_from_proto(message: PeerMessageProto, target: str) -> Message:
 def _entry_to_proto(entry: Entry) -> LogEntryProto:
     # The no-op that starts a term (§8). Orbit-RS parses every command as JSON, so send its no-op command.
     no_op = not entry.command
-    return LogEntryProto(
-        term=entry.term,
-        index=entry.index,
-        command=_NO_OP if no_op else entry.command.decode("utf-8", "surrogateescape"),
-        timestamp=entry.timestamp,
-        membership=encode_membership(entry.membership),
-        no_op=no_op,
-        context=dict(entry.context),
-    )
+    command = _NO_OP if no_op else entry.command.decode("utf-8", "surrogateescape")
+    membership = b"" if entry.membership is None else encode_membership(entry.membership)
+    context = dict(entry.context) if entry.context else {}
+    # Hot path: keywords would double the cost of the constructor.
+    return LogEntryProto(entry.term, entry.index, command, entry.timestamp, membership, no_op, context)
 
 
 def _entry_from_proto(message: LogEntryProto) -> Entry:
     command = b"" if message.no_op else message.command.encode()
-    membership = decode_membership(message.membership)
+    membership = decode_membership(message.membership) if message.membership else None
     context = context_of(message.context.items()) if message.context else ()
-    return Entry(message.term, message.index, command, membership, message.timestamp, context)
+    return _new_entry(message.term, message.index, command, membership, message.timestamp, context)

@@ -11,12 +11,13 @@ import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.backend import LoneSignal
+from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import instance
+from orbit_net._cluster.model.frozen import replacer
 from orbit_net._cluster.raft.convert import message_to_proto
-from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, VoteResponse
+from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, AppendEntriesResponse, VoteResponse
 from orbit_net._cluster.raft.waiters import PendingRequest
 from orbit_net.model import NodeId
 
@@ -39,6 +40,30 @@ _TIMEOUT: Final = 5.0
 """Seconds that a unary call waits for the core's response. By then its sender has retried."""
 _SLOWEST_DISK: Final = 10_000_000
 """Assumed minimum disk speed in bytes per second. It extends the timeout of a snapshot, which is persisted first."""
+
+_REPLACERS: Final[dict[type, Callable[[Any, int], Message]]] = {
+    AppendEntriesRequest: replacer(AppendEntriesRequest, "context"),
+    AppendEntriesResponse: replacer(AppendEntriesResponse, "context"),
+}
+
+
+def _with_context(message: Any, context: int) -> Message:
+    copy = _REPLACERS.get(type(message))
+    return replace(message, context=context) if copy is None else copy(message, context)
+
+
+async def _wait(waiter: PendingRequest, timeout: float) -> None:
+    """Wait until ``waiter`` is done, for at most ``timeout`` seconds."""
+    backend = current_backend()
+    if backend.call_at is None:
+        with anyio.move_on_after(timeout):
+            await waiter.settle()
+        return
+    timer = backend.call_at(backend.clock() + timeout, waiter.expire)  # cheaper than a cancel scope on asyncio
+    try:
+        await waiter.settle()
+    finally:
+        timer.cancel()
 
 
 class ReplyRouter:
@@ -66,17 +91,14 @@ class ReplyRouter:
         self._context += 1
         context = self._context
         waiter = self._asked[context] = PendingRequest()
-        receive(replace(message, context=context))
+        receive(_with_context(message, context))
         try:
-            with anyio.fail_after(_TIMEOUT + size / _SLOWEST_DISK):
-                answer: Message = replace(await waiter.wait(), context=message.context)
-        except TimeoutError as error:
-            raise GRPCError(
-                Status.UNAVAILABLE, f"Raft node {message.target} timed out processing the request"
-            ) from error
+            await _wait(waiter, _TIMEOUT + size / _SLOWEST_DISK)
         finally:
             del self._asked[context]
-        return answer
+        if not waiter.done:
+            raise GRPCError(Status.UNAVAILABLE, f"Raft node {message.target} timed out processing the request")
+        return _with_context(waiter.take(), message.context)
 
     def close(self, error: GRPCError) -> None:
         """Fail all waiting unary calls with ``error``."""
@@ -85,7 +107,7 @@ class ReplyRouter:
 
     def send(self, message: Message) -> bool:
         """Route a response to its call. Returns False if the message must go through the transport instead."""
-        if not isinstance(message, VoteResponse | AppendEntriesResponse):
+        if not isinstance(message, (AppendEntriesResponse, VoteResponse)):
             return False
         # A peer can have several unary calls open, so the context identifies the right one.
         if message.context > _LOCAL_CONTEXT:

@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
+from orbit_net._cluster.model.frozen import replacer
 from orbit_net._cluster.raft.convert import (
     append_from_proto,
     append_response_to_proto,
@@ -61,6 +62,7 @@ Decoded = TypeVar("Decoded")
 _LARGE: Final = 65_536
 """Message size in bytes above which the handler yields to the driver before reading on, to bound memory."""
 _REQUESTS: Final = (VoteRequest, AppendEntriesRequest, TimeoutNow)
+_with_keeps_log: Final = replacer(AppendEntriesRequest, "keeps_log")
 
 
 @set_module("orbit_net.raft")
@@ -104,7 +106,7 @@ class RaftService(RaftConsensusBase):
         message = self._decode(append_from_proto, request)
         # An Orbit-RS leader sends no entries, no commit index and no heartbeat round number.
         if not (message.entries or message.leader_commit or message.context):
-            message = replace(message, keeps_log=False)
+            message = _with_keeps_log(message, False)
         answer = await self._consensus.ask(self._recognition.check(current_call(), message) or message)
         assert isinstance(answer, AppendEntriesResponse)
         return append_response_to_proto(answer)

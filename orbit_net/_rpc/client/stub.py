@@ -324,7 +324,7 @@ class Stub:
                 "channel", channel, "a Channel, or a connection of a pool: await pool.get_connection(target)"
             )
         self.channel = channel
-        self._options: dict[str, Any] = _given(f"{type(self).__name__}()", options)
+        self._options: dict[str, Any] = _given(f"{type(self).__name__}()", options) if options else {}
         if "deadline" in self._options:
             remaining(self._options["deadline"])
         if "timeout" in self._options:
