@@ -186,7 +186,7 @@ class AddressableReferenceConverter:
         if not hasattr(reference, "addressable_type"):
             raise invalid_argument("reference", reference, "an AddressableReference")
         key = KeyConverter.to_proto(reference.key)
-        return AddressableReferenceProto(addressable_type=reference.addressable_type, key=key)
+        return AddressableReferenceProto(reference.addressable_type, key)
 
     @staticmethod
     def from_proto(message: AddressableReferenceProto) -> AddressableReference:

@@ -66,6 +66,10 @@ class InvocationReasonConverter:
         return number_of(InvocationReason, "InvocationReasonProto", message)
 
 
+_FIRST_DELIVERY = InvocationReason.INVOCATION
+_FIRST_DELIVERY_PROTO = InvocationReasonConverter.to_proto(_FIRST_DELIVERY)
+
+
 @set_module("orbit_net.model")
 class InvocationConverter:
     """Converts :class:`Invocation` to and from ``InvocationRequestProto``."""
@@ -73,8 +77,13 @@ class InvocationConverter:
     @staticmethod
     def to_proto(invocation: Invocation) -> InvocationRequestProto:
         """Encode an actor invocation."""
+        reference = AddressableReferenceConverter.to_proto(invocation.reference)
+        is_plain = type(invocation) is Invocation and invocation.reason is _FIRST_DELIVERY
+        if is_plain and not (invocation.callers or invocation.declined or invocation.context):
+            # Hot path: no keywords, no lookup of the enum and no empty loops.
+            return InvocationRequestProto(reference, invocation.method, invocation.arguments, _FIRST_DELIVERY_PROTO)
         return InvocationRequestProto(
-            reference=AddressableReferenceConverter.to_proto(invocation.reference),
+            reference=reference,
             method=invocation.method,
             arguments=invocation.arguments,
             reason=InvocationReasonConverter.to_proto(invocation.reason),

@@ -20,7 +20,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.model.message import DurableInvocation
+from orbit_net._cluster.model.message import DurableInvocation, new_invocation
 from orbit_net._rpc.codec.runtime import lengths, prefix, varint, write
 from orbit_net.codec import Codec
 from orbit_net.errors import OrbitError
@@ -191,6 +191,8 @@ def _request(data: bytes, at: int, end: int) -> Invocation:
     if at < end and data[at] == _ARGUMENTS:
         begin, at = _span(data, at, _ARGUMENTS)
         arguments = data[begin:at].decode()
+    if at == end:
+        return new_invocation(Invocation, reference, method, arguments, None)
     if at < end and data[at : at + 2] == _REROUTED:
         at, reason = at + 2, InvocationReason.REROUTED
     if at == end:
