@@ -79,6 +79,7 @@ _MODULES: Final = {
     ("_cluster.actors.durable", "_cluster.actors.durable.background"): ("poller backlog"),
     ("_cluster.transactions.core", "_cluster.transactions.core"): ("step=effects"),
     ("_rpc.http2", "_rpc.http2"): ("receipts=progress"),
+    ("_rpc.server", "_rpc.server"): ("responder=call_state"),
 }
 
 RELOCATED: Final = {

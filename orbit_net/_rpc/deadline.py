@@ -31,7 +31,7 @@ def binding_deadline() -> float | None:
     A call without a timeout always takes :data:`inherited_deadline`, because nothing else would end it.
     """
     call = handled_call.get()
-    return None if call is not None and call._has_succeeded else inherited_deadline.get()  # noqa: SLF001
+    return None if call is not None and call._call_state.has_succeeded else inherited_deadline.get()
 
 
 @contextmanager

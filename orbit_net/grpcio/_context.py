@@ -129,7 +129,7 @@ class BaseContext:
     async def _send_status(self, status: Status, details: str | None) -> None:
         """End the call with the trailing metadata, unless it has ended."""
         call = self._call
-        if call._finished:
+        if call._call_state.finished:
             return
         try:
             if self._trailing:
@@ -153,7 +153,7 @@ class _State:
         context = self._context
         if context._call.cancelled or context._cancelled:
             return "cancelled"
-        return "closed" if context._call._stream.ended else "open"
+        return "closed" if context._call._call_state.stream.ended else "open"
 
     @property
     def aborted(self) -> bool:
@@ -415,12 +415,12 @@ class ThreadContext(BaseContext, ServicerContext):
         while (data := await self._call.recv_message()) is not None:
             batch.append(data)
             size += len(data) + _MESSAGE_COST
-            if size >= _MAX_BATCH or not self._call._stream.inbox:
+            if size >= _MAX_BATCH or not self._call._call_state.stream.inbox:
                 break
         return batch[::-1]
 
     async def _conclude(self, status: Status, details: str | None, data: bytes | None = None) -> None:
-        if data is not None and not self._call._finished:
+        if data is not None and not self._call._call_state.finished:
             await self._send_message(data, self._compress_next)
         await self._send_status(status, details)
 

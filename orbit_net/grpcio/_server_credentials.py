@@ -233,7 +233,7 @@ def peer_uri(call: ServerStream[Any, Any]) -> str:
 
 def auth_context(call: ServerStream[Any, Any]) -> dict[str, list[bytes]]:
     """Return the security properties of a call's connection, by grpcio's names."""
-    transport = call._stream.connection.attributes
+    transport = call._call_state.stream.connection.attributes
     session = transport.extra(TLSAttribute.ssl_object, None)
     if session is None:
         local = transport in _local_connections

@@ -148,7 +148,7 @@ class Servicers(BaseServicers):
         super().__init__(thread_pool, interceptors, maximum_concurrent_rpcs)
 
     async def _serve(self, call: ServerStream[Any, Any]) -> None:
-        call._use_bytes()
+        call._call_state.use_bytes()
         inherited_deadline.set(None)
         handler = self._table.fixed.get(call.method)
         pool = None if handler is None else _own_pool(handler)
@@ -161,7 +161,7 @@ class Servicers(BaseServicers):
         if handler is None:
             raise GRPCError(Status.UNIMPLEMENTED, NOT_FOUND)
         self._admit(call)
-        call._runner.is_unary = not (handler.request_streaming or handler.response_streaming)
+        call._call_state.runner.is_unary = not (handler.request_streaming or handler.response_streaming)
         context = None
         try:
             # A single request is awaited here, so that a slow client holds no thread.

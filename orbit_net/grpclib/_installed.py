@@ -1,5 +1,4 @@
 """The classes that ``install()`` puts into grpclib's modules: the adapter's, with grpclib's errors and deadlines."""
-# ruff: noqa: SLF001 - the differences from the adapter are not public options
 
 from __future__ import annotations
 
@@ -13,8 +12,8 @@ from h2.errors import ErrorCodes
 
 from orbit_net._rpc.client.retry.attempt_timeout import is_reached
 from orbit_net._rpc.deadline import detached, inherited_deadline
+from orbit_net._rpc.server.call_state import HIDDEN
 from orbit_net._rpc.server.request import NO_HANDLER
-from orbit_net._rpc.server.responder import HIDDEN
 from orbit_net.grpclib import client, handlers, server, testing
 from orbit_net.grpclib._translation import TranslatedStream, connect_error
 
@@ -53,24 +52,26 @@ class _Handlers(handlers.Handlers):
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         inherited_deadline.set(None)
-        call._cancel_code = ErrorCodes.NO_ERROR
-        if call._handler is NO_HANDLER:
+        state = call._call_state
+        state.cancel_code = ErrorCodes.NO_ERROR
+        if state.handler is NO_HANDLER:
             raise GRPCError(Status.UNIMPLEMENTED, "Method not found")
         try:
             await super().__call__(call, proceed)
         finally:
-            if call.cancelled and call._hooks.sees_metadata and not call._hooks_saw_trailers:
+            if call.cancelled and state.hooks.sees_metadata and not state.hooks_saw_trailers:
                 with anyio.move_on_after(self._cleanup, shield=True):
                     await _report_cancellation(call)
 
 
 async def _report_cancellation(call: ServerStream[Any, Any]) -> None:
     """Dispatch ``SendTrailingMetadata`` for a call that has timed out or that its client has reset, as grpclib does."""
-    failure = call._stream.failure
-    if call._deadline is not None and is_reached(call._deadline):
-        await call._dispatch_trailers(None, Status.DEADLINE_EXCEEDED, None, None)
+    state = call._call_state
+    failure = state.stream.failure
+    if state.deadline is not None and is_reached(state.deadline):
+        await state.dispatch_trailers(None, Status.DEADLINE_EXCEEDED, None, None)
     elif failure is not None and failure.error_code is not None:
-        await call._dispatch_trailers(None, Status.UNKNOWN, HIDDEN, None)
+        await state.dispatch_trailers(None, Status.UNKNOWN, HIDDEN, None)
 
 
 class Server(server.Server):

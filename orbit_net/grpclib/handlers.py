@@ -45,9 +45,10 @@ class Handlers:
         """Run the handler of a call."""
         if self._is_closing:
             raise GRPCError(Status.UNAVAILABLE, _CLOSED)
-        if self._admit is not None and (connection := call._stream.connection) not in self._admitted:  # noqa: SLF001
+        state = call._call_state
+        if self._admit is not None and (connection := state.stream.connection) not in self._admitted:
             self._admitted[connection] = self._admit()
-        call._runner.cleanup_timeout = self._cleanup  # noqa: SLF001
+        state.runner.cleanup_timeout = self._cleanup
         self._running[call] = None
         try:
             await proceed(call)
@@ -61,7 +62,7 @@ class Handlers:
     def cancel(self) -> None:
         """Cancel all running handlers. Does not wait."""
         for call in self._running:
-            call._runner.cancel(call)  # noqa: SLF001
+            call._call_state.runner.cancel(call)
 
 
 async def _keep_open(call: ServerStream[Any, Any]) -> None:
@@ -69,7 +70,8 @@ async def _keep_open(call: ServerStream[Any, Any]) -> None:
 
     A handler sets grpclib's ``_cancel_done`` so that its return does not end the call, and callbacks go on sending.
     """
-    if not call._finished:  # noqa: SLF001
+    state = call._call_state
+    if not state.finished:
         finished = anyio.Event()
-        call._on_finished = finished.set  # noqa: SLF001
+        state.on_finished = finished.set
         await finished.wait()

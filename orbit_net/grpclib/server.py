@@ -229,9 +229,9 @@ class Server(grpclib.server.Server):
         """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""
         served = self._started()
         closer = self._running._closer  # noqa: SLF001 - not public
-        if closer is not None and closer._runner.task is current_backend().current_task():  # noqa: SLF001
+        if closer is not None and closer._call_state.runner.task is current_backend().current_task():
             # The server is waiting for this very handler, which either has replied or now cannot.
-            if closer._sent:  # noqa: SLF001
+            if closer._call_state.sent:
                 return
             served.close()
             self._running.cancel()

@@ -81,7 +81,7 @@ async def test_two_tasks_of_a_handler_read_requests_that_have_arrived():
     received = []
 
     async def handler(_, context):
-        await until(lambda: context._call._stream.ended)
+        await until(lambda: context._call._call_state.stream.ended)
         received.extend(await read_with_two_tasks(context))
 
     async with calling(handler) as call:

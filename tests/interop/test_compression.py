@@ -60,7 +60,7 @@ class _Ours(Echo):
         self.encodings = set()
 
     async def unary(self, request):
-        self.encodings.add(current_call()._head.encoding)
+        self.encodings.add(current_call()._call_state.head.encoding)
         return request
 
     async def count(self, request):

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_net._rpc.client import lifecycle
 from orbit_net._rpc.server import runner
-from orbit_net._rpc.server.responder import Responder
+from orbit_net._rpc.server.call import ServerStream
 from orbit_net.client import ClientStream
 from support.seeding import SEED
 from support.stream_model import run_programs
@@ -37,14 +37,14 @@ def dropped_call_is_kept(patch):
 
 
 def streams_share_a_send_queue(patch):
-    send = Responder.send_message
+    send = ServerStream.send_message
 
     async def send_message(self, message):
-        while len(message) > 262_144 and self._stream.crowded:
+        while len(message) > 262_144 and self._call_state.stream.crowded:
             await anyio.sleep(0.1)
         await send(self, message)
 
-    patch.setattr(Responder, "send_message", send_message)
+    patch.setattr(ServerStream, "send_message", send_message)
 
 
 def send_queues_before_it_waits(patch):

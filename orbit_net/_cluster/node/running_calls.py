@@ -12,7 +12,7 @@ would fail, so the handlers go first. There are two cases:
 A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
 """
 
-# ruff: noqa: SLF001 - the server, its calls and the actors have no public interface for this
+# ruff: noqa: SLF001 - the server and the actors have no public interface for this
 
 from __future__ import annotations
 
@@ -137,15 +137,18 @@ class RunningCalls:
 
 
 def _is_stream(call: ServerStream[Any, Any]) -> bool:
-    return call._client_streaming or call._server_streaming
+    state = call._call_state
+    return state.client_streaming or state.server_streaming
 
 
 def _ends_with_server(call: ServerStream[Any, Any]) -> bool:
-    return call._watches_drain or (call._polls_drain and _is_stream(call))
+    state = call._call_state
+    return state.watches_drain or (state.polls_drain and _is_stream(call))
 
 
 def _is_finite(call: ServerStream[Any, Any]) -> bool:
-    return not _is_stream(call) or call._deadline is not None or call._watches_drain
+    state = call._call_state
+    return not _is_stream(call) or state.deadline is not None or state.watches_drain
 
 
 async def _outlast(current: Callable[[], list[object]]) -> None:

@@ -89,7 +89,7 @@ class ConcurrencyLimit:
                 await proceed(call)
             finally:
                 self._leave()
-        elif call._client_streaming or call._server_streaming:  # noqa: SLF001
+        elif call._call_state.client_streaming or call._call_state.server_streaming:
             await proceed(call)
         else:
             await self._run_adaptively(self._methods, call, proceed)
@@ -103,7 +103,7 @@ class ConcurrencyLimit:
         clock = stopwatch.now  # not an event loop's clock: the servers of several loops may share this limit
         began, deadline = clock(), call.deadline
         timeout = inf if deadline is None else deadline.time_remaining()
-        connection = call._stream.connection.writer  # noqa: SLF001
+        connection = call._call_state.stream.connection.writer
         with _counting:
             limit = methods[call.method] = methods.get(call.method) or AdaptiveLimit()
             concurrency = limit.enter(call, connection, began)
@@ -124,7 +124,7 @@ class ConcurrencyLimit:
         self.shed += 1
         current_pacer().report_shed(getattr(call, "method", ""), "its ConcurrencyLimit is reached")
         if isinstance(call, ServerStream):
-            return call._shed_error(message, self._status)  # noqa: SLF001
+            return call._call_state.shed_error(message, self._status)
         return GRPCError(self._status, message)  # a test has passed a stand-in
 
     async def _enter(self, call: ServerStream[Any, Any]) -> None:

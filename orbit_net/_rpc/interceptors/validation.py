@@ -69,11 +69,11 @@ class Validation:
             if violations := self._check(self._readable(call, request), call.message_size):
                 text, details = self._describe(violations)
                 if isinstance(request, bytes):  # the grpcio adapter would send the status without its details
-                    await call._finish_with_status(Status.INVALID_ARGUMENT, text, details)  # noqa: SLF001
+                    await call._call_state.finish_with_status(Status.INVALID_ARGUMENT, text, details)
                 call.abort(Status.INVALID_ARGUMENT, text, details)
             return request
 
-        if call.method not in self._exempt and not _is_bundled(call._request_type):  # noqa: SLF001
+        if call.method not in self._exempt and not _is_bundled(call._call_state.request_type):
             call.on_receive(check)
         await proceed(call)
 
@@ -85,7 +85,7 @@ class Validation:
                 return MessageCodec().decode(request, bridge.class_of(bridge.descriptor_of(call).input_type))
             return request if foreign_name(type(request)) else bridge.to_google(request)
         except DecodeError as error:
-            raise call._unreadable(*decode_failure("the request message", error)) from error  # noqa: SLF001
+            raise call._call_state.unreadable(*decode_failure("the request message", error)) from error
 
     def _check(self, message: Any, size: int) -> Sequence[Any]:
         cls = type(message)

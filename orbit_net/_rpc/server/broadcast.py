@@ -1,7 +1,5 @@
 """Sends one message to many streams, and encodes and compresses it only once."""
 
-# ruff: noqa: SLF001 - a method of ServerStream in all but name
-
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -26,27 +24,29 @@ def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max
     encoded: dict[tuple[int, Any], bytes] = {}
     calls, found = list(calls), []
     for call in calls:
-        key = id(call._context), call._reply_type
-        if (data := encoded.get(key)) is None or not call._server_streaming:
-            if not call._context.timers._is_home():
+        state = call._call_state
+        key = id(state.context), state.reply_type
+        if (data := encoded.get(key)) is None or not state.server_streaming:
+            if not state.context.timers._is_home():  # noqa: SLF001
                 raise LocalProtocolError("broadcast() must be called in the thread of the server's event loop")
-            if not call._finished:
-                data = encoded[key] = call._encode(message)
+            if not state.finished:
+                data = encoded[key] = state.encode(message)
         found.append(data)
     compressed: dict[tuple[bytes, str], bytes] = {}
     copies: dict[tuple[int, Any], Callable[[], Any]] = {}
     refused = []
     for call, data in zip(calls, found, strict=True):
-        if data is None or not call._has_room(max_queued):
+        state = call._call_state
+        if data is None or not state.has_room(max_queued):
             refused.append(call)
-        elif call._hooks.sees_messages:
-            if (key := (id(call._context), call._reply_type)) not in copies:
-                copies[key] = call._snapshot(message, data)
-            call._offer(data, copies[key], compress)
+        elif state.hooks.sees_messages:
+            if (key := (id(state.context), state.reply_type)) not in copies:
+                copies[key] = state.snapshot(message, data)
+            state.offer(data, copies[key], compress)
         else:
-            if compress and (name := call._compression) is not None:
+            if compress and (name := state.compression) is not None:
                 if (data, name) not in compressed:
                     compressed[data, name] = compression.compress(data, name)
                 data = compressed[data, name]
-            call._offer(data, None, False)
+            state.offer(data, None, False)
     return refused

@@ -112,7 +112,7 @@ class ServerContext:
 
     @cached_property
     def raw(self) -> ServerContext:
-        """The state for calls that use :meth:`ServerStream._use_bytes`."""
+        """The state for calls that use :meth:`CallState.use_bytes`."""
         settings = replace(self.settings, response_headers="first-reply")
         codec = _JsonAsBytes(self.codec) if self.is_json else _Bytes()
         return replace(self, codec=cast("AnyCodec", codec), settings=settings, is_json=False)

@@ -1,5 +1,4 @@
 """The tasks in which a server runs its handlers."""
-# ruff: noqa: SLF001 - how a call runs is not part of its public API
 
 from __future__ import annotations
 
@@ -45,14 +44,15 @@ class HandlerPool:
     def submit(self, call: ServerStream[Any, Any]) -> None:
         """Run ``call`` soon. Does not block."""
         self.calls[call] = None
-        call._runner.outer = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
+        runner = call._call_state.runner
+        runner.outer = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
         try:
             try:
                 # The client may have reset the call since it was submitted.
                 if not call.cancelled:
-                    runner, pacer = call._runner, self._pacer
+                    runner, pacer = call._call_state.runner, self._pacer
                     with self._new_scope() as runner.scope:
                         if pacer.is_open() or await runner.wait(call, pacer):
                             await runner.start(call, self._current_task(), pacer)
@@ -66,7 +66,7 @@ class HandlerPool:
 
     def _close(self, call: ServerStream[Any, Any]) -> None:
         del self.calls[call]
-        call._runner.end(call)
+        call._call_state.runner.end(call)
 
     def __repr__(self) -> str:
         return f"<HandlerPool {self.busy} busy>"

@@ -1,5 +1,4 @@
 """Runs and cancels the handler of one server call."""
-# ruff: noqa: SLF001 - how a call runs is not part of its public API
 
 from __future__ import annotations
 
@@ -73,15 +72,17 @@ class HandlerRunner:
         return self._work is not None and self._is_unary(call)
 
     def _is_unary(self, call: Call) -> bool:
-        return self.is_unary or not (call._client_streaming or call._server_streaming)
+        state = call._call_state
+        return self.is_unary or not (state.client_streaming or state.server_streaming)
 
     async def wait(self, call: Call, pacer: Pacer) -> bool:
         """Wait until the handler may start. Return False if the call has ended instead."""
-        if not call._head.is_essential:
+        state = call._call_state
+        if not state.head.is_essential:
             self._ticket = await _wait_for_pacer(call, pacer)
             if self._ticket is None:
                 _shed(call)
-        return not call._finished
+        return not state.finished
 
     async def wait_with_request(self, call: Call) -> None:
         """Pass the pacer again, because the only request came after the handler started. Raises if it is shed."""
@@ -95,7 +96,7 @@ class HandlerRunner:
         if _has_expired(call):
             raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
         if is_shed:
-            raise call._shed_error()
+            raise call._call_state.shed_error()
         if work is not None:
             work.restart()
 
@@ -106,22 +107,23 @@ class HandlerRunner:
     def start(self, call: Call, task: object, pacer: Pacer, step: Callable[[Any, Any], Any] = operator.call) -> Steps:
         """Return the awaitable that runs ``call`` in the current ``task``. ``step`` is as for ``in_steps``."""
         self.task = task
+        state = call._call_state
         # Cork the writer, so that headers, response and trailers go out in one write.
-        writer = call._stream.connection.writer
-        if call._head.is_essential:
+        writer = state.stream.connection.writer
+        if state.head.is_essential:
             self._steps = Steps(run_call(call), writer.cork, writer.uncork, step)
         else:
-            self._steps = self._work = Work(run_call(call), pacer, call._head.path, writer.cork, writer.uncork, step)
-            if self.is_unary or not call._client_streaming:
-                call._stream._call_start = self._work
-            if pacer.running_limits and call._deadline is not None and not self._work.admit(_timeout_of(call), writer):
+            self._steps = self._work = Work(run_call(call), pacer, state.head.path, writer.cork, writer.uncork, step)
+            if self.is_unary or not state.client_streaming:
+                state.stream._call_start = self._work  # noqa: SLF001
+            if pacer.running_limits and state.deadline is not None and not self._work.admit(_timeout_of(call), writer):
                 _shed(call)
         return self._steps
 
     def cancel(self, call: Call) -> None:
         """Cancel the handler by the rule of its event loop and server. Does not block."""
         call.cancelled = True
-        scope, outer, settings = self.scope, self.outer, call._context.settings
+        scope, outer, settings = self.scope, self.outer, call._call_state.context.settings
         if scope is None or self._cancellation is not None:
             return
         once = hasattr(self.task, "uncancel") and (settings.cancellation == "once" or self.cleanup_timeout is not None)
@@ -136,18 +138,19 @@ class HandlerRunner:
     def end(self, call: Call) -> None:
         """Release ``call``, whose handler has ended or will never start."""
         work = self._work
-        self.scope = self.task = self._steps = self._work = call._stream._call_start = None
+        state = call._call_state
+        self.scope = self.task = self._steps = self._work = state.stream._call_start = None  # noqa: SLF001
         if self._cancellation is not None:
             self._cancellation.end()
             self._cancellation = None
         call.close()
-        if work is None or call._deadline is None or (self._ticket is None and work.limit is None and not work.lag):
+        if work is None or state.deadline is None or (self._ticket is None and work.limit is None and not work.lag):
             return
-        if call._shed_as is not None or not self._is_unary(call):
+        if state.shed_as is not None or not self._is_unary(call):
             work.release()
         else:
             timeout = _timeout_of(call)
-            work.finish(self._ticket, call._deadline - timeout, timeout, is_cancelled=not call._sent)
+            work.finish(self._ticket, state.deadline - timeout, timeout, is_cancelled=not state.sent)
 
 
 async def run_call(call: Call) -> None:
@@ -158,63 +161,66 @@ async def run_call(call: Call) -> None:
     if handled_call.get() is not None:  # the server was opened in a handler, or an ASGI server has reused a context
         adopt(None)
     handled_call.set(call)
-    if call._deadline is not None:
+    state = call._call_state
+    if state.deadline is not None:
         if _has_expired(call):
             call.expire()
             return
-        if call._trailers_sent:  # it was shed
+        if state.trailers_sent:  # it was shed
             return
-        inherited_deadline.set(call._deadline)
-    if call._arrival is not None:
-        call._report_start()
+        inherited_deadline.set(state.deadline)
+    if state.arrival is not None:
+        state.report_start()
     try:
-        if call._context.chain is None:
+        if state.context.chain is None:
             await run_handler(call)
         else:
-            await call._context.chain(call)
-        if not call._finished:
-            await call._finish()
+            await state.context.chain(call)
+        if not state.finished:
+            await state.finish()
     except BaseException as error:
-        late = call._finished
+        late = state.finished
         if late:
-            call._log_late(error)
+            state.log_late(error)
         # KeyboardInterrupt ends the program and is not the handler's result: close() then sends UNAVAILABLE.
         reraise_fatal(error)
         if not late:
-            await call._finish_with_exception(error)
+            await state.finish_with_exception(error)
         if isinstance(error, anyio.get_cancelled_exc_class()):
             raise
 
 
 async def run_handler(call: Call) -> None:
     """Run the handler, as the last step of the interceptor chain. Its exceptions propagate. Internal."""
-    runner = call._runner
+    state = call._call_state
+    runner = state.runner
     if runner.handled:
         raise LocalProtocolError(f"an interceptor called next() more than once for {call.method}")
     runner.handled = True
-    if call._context.chain is not None:
+    if state.context.chain is not None:
         runner.inner_task = id(current_backend().current_task())
-    func = call._handler.func
-    if call._hooks.sees_metadata:
-        call._metadata, func = await call._hooks.built_in.dispatch_request(call, func, call._head.content_type)
+    func = state.handler.func
+    if state.hooks.sees_metadata:
+        state.metadata, func = await state.hooks.built_in.dispatch_request(call, func, state.head.content_type)
     # After the interceptors and hooks, so that a call they reject gets a trailers-only response.
-    if (call._client_streaming or call._server_streaming) and call._context.settings.response_headers == "at-once":
-        await call._open_response("the handler was called")
-    if call._hooks.sees_messages:
-        call._variables = copy_context()
-    if call._context.chain is not None and _has_expired(call):
+    if (state.client_streaming or state.server_streaming) and state.context.settings.response_headers == "at-once":
+        await state.open_response("the handler was called")
+    if state.hooks.sees_messages:
+        state.variables = copy_context()
+    if state.context.chain is not None and _has_expired(call):
         raise GRPCError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
-    if call._trailers_sent or call.cancelled:
-        await call._stop_if_failed()
+    if state.trailers_sent or call.cancelled:
+        await state.stop_if_failed()
     await func(call)
     # The call keeps its deadline and its place in a concurrency limit until a large last message is mostly sent.
-    if call._senders is not None:
-        await call._wait_for_room()
+    if state.senders is not None:
+        await state.wait_for_room()
 
 
 async def run_routed(call: Call) -> bool:
     """Run the handler that the server's router chooses. Return False if there is none."""
-    router = call._context.router
+    state = call._call_state
+    router = state.context.router
     handler: Any = None if router is None else router(call)
     if isawaitable(handler):
         handler = await handler
@@ -222,27 +228,28 @@ async def run_routed(call: Call) -> bool:
         return False
     if not isinstance(handler, Handler):
         raise TypeError(f"the router returned a {type(handler).__name__}, not a grpclib.const.Handler or None")
-    call._client_streaming, call._server_streaming = handler.cardinality.value
-    call._handler, call._request_type, call._reply_type = handler, handler.request_type, handler.reply_type
-    if (call._client_streaming or call._server_streaming) and call._context.settings.response_headers == "at-once":
-        await call._open_response("the handler was called")
-    if call._trailers_sent or call.cancelled:
-        await call._stop_if_failed()
+    state.client_streaming, state.server_streaming = handler.cardinality.value
+    state.handler, state.request_type, state.reply_type = handler, handler.request_type, handler.reply_type
+    if (state.client_streaming or state.server_streaming) and state.context.settings.response_headers == "at-once":
+        await state.open_response("the handler was called")
+    if state.trailers_sent or call.cancelled:
+        await state.stop_if_failed()
     await handler.func(call)
     return True
 
 
 def _timeout_of(call: Call) -> float:
     """Return the timeout that the client has sent, or infinity."""
-    headers = call._stream.headers
+    headers = call._call_state.stream.headers
     return inf if headers is None or headers.timeout is None else headers.timeout
 
 
 async def _wait_for_pacer(call: Call, pacer: Pacer) -> Ticket | None:
     """Queue a call among those of its connection. Only the time from now counts as waiting, not that of an upload."""
     now = pacer.backend.clock()
-    timeout = inf if call._deadline is None else call._deadline - now
-    stream = call._stream
+    state = call._call_state
+    timeout = inf if state.deadline is None else state.deadline - now
+    stream = state.stream
     is_small = not stream.inbox or size_of(stream.inbox) <= _SMALL_REQUEST
     return await pacer.wait(call.method, now, timeout, source=stream.connection.writer, is_small=is_small)
 
@@ -251,13 +258,15 @@ def _shed(call: Call) -> None:
     """End a call whose handler has not started."""
     if _has_expired(call):
         call.expire()
-    error = call._shed_error()
-    call._try_trailers(error.status, error.message)
+    state = call._call_state
+    error = state.shed_error()
+    state.try_trailers(error.status, error.message)
 
 
 def _has_expired(call: Call) -> bool:
     """Return whether the deadline has passed. On a busy event loop its timer may not have run yet."""
-    return call._deadline is not None and call._deadline <= call._context.timers.now()
+    state = call._call_state
+    return state.deadline is not None and state.deadline <= state.context.timers.now()
 
 
 def _log_slow(method: str, seconds: float) -> None:

@@ -39,7 +39,8 @@ def _limited(handler: Handler) -> Handler:
             return
         call.limit_messages(_MAX_REQUEST)
         # These calls skip the pacer. A prober has one at a time, and does not wait here either.
-        if call._stream.connection.open_streams > _FEW_CALLS and (queue := current_fair_queue()).is_full(SETUP):  # noqa: SLF001
+        connection = call._call_state.stream.connection
+        if connection.open_streams > _FEW_CALLS and (queue := current_fair_queue()).is_full(SETUP):
             await queue.wait((call.writer, "small requests"), SETUP)
         await handler.func(call)
 

@@ -84,7 +84,7 @@ class HandlerThread:
         self.deadline = call.deadline
         self.ended = False
         self.ident = 0
-        call._thread = self  # noqa: SLF001 - for its blocking methods
+        call._call_state.thread = self  # for its blocking methods
 
     # --- called on the event loop ---
 
@@ -99,12 +99,12 @@ class HandlerThread:
         if self.deadline is not None:
             timeout = self.deadline.time_remaining()
             call, _ = self._open
-            if call._runner.is_sheddable(call):  # noqa: SLF001
+            if call._call_state.runner.is_sheddable(call):
                 self._ticket = ThreadTicket(self._method, timeout)
             function = partial(self._run_in_time, function, time.monotonic() + timeout)
         self._job = function
         if executor is None:
-            executor = self._open[0]._context.threads.executor()  # noqa: SLF001
+            executor = self._open[0]._call_state.context.threads.executor()
         try:
             try:
                 executor.submit(copy_context().run, self._work)
@@ -143,7 +143,7 @@ class HandlerThread:
     async def _shed(self) -> None:
         assert self._open is not None
         call, _ = self._open
-        raise call._shed_error()  # noqa: SLF001
+        raise call._call_state.shed_error()
 
     def _answer(self, reply: _Reply, result: object, error: BaseException | None) -> None:
         if reply in self._waiting:
@@ -179,7 +179,8 @@ class HandlerThread:
         if function is None:
             return
         call = handled_call.get()
-        if call is not None and call._trailers_sent and not call._has_succeeded:  # noqa: SLF001 - denied while queued
+        state = None if call is None else call._call_state
+        if state is not None and state.trailers_sent and not state.has_succeeded:  # denied while queued
             self._enqueue(None, (None, _ended()), None)
             return
         self.ident = threading.get_ident()

@@ -118,18 +118,19 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
             return data
         if len(data) <= SMALL:
             request = run_serializer(self._deserializer, data)
-            memory = self._call._context.memory
+            memory = self._call._call_state.context.memory
             if len(data) * widest.expansion > memory.notable:
-                memory.note_small(self._call._stream, request, len(data))
+                memory.note_small(self._call._call_state.stream, request, len(data))
             return request
         steps = partial(deserializer_steps, self._deserializer)
-        self._reading = Reading(data, partial(run_deserializer, self._deserializer), self._call._sender(), steps=steps)
+        sender = self._call._call_state.sender()
+        self._reading = Reading(data, partial(run_deserializer, self._deserializer), sender, steps=steps)
         return await self._finish_reading(self._reading)
 
     async def _finish_reading(self, reading: Reading) -> Any:
         deserialized = self._deserialized = anyio.Event()
         try:
-            return await self._call._finish_reading(reading)
+            return await self._call._call_state.finish_reading(reading)
         finally:
             self._deserialized = None
             deserialized.set()
@@ -149,7 +150,7 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
     def _check_open(self) -> None:
         if self._aborted:
             raise AbortError("the call was aborted")
-        if self._call._finished:
+        if self._call._call_state.finished:
             raise ClosedError("the call has ended")
 
     async def send_initial_metadata(self, initial_metadata: Any) -> None:
@@ -212,7 +213,7 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
 
     def done(self) -> bool:
         """Return whether the call has ended."""
-        return self._closed or self._call._finished
+        return self._closed or self._call._call_state.finished
 
     def _run_callbacks(self) -> None:
         callbacks, self._callbacks = self._callbacks, ()

@@ -99,7 +99,7 @@ class Servicers(BaseServicers):
         return self._table.find(details)
 
     async def _serve(self, call: ServerStream[Any, Any]) -> None:
-        call._use_bytes()
+        call._call_state.use_bytes()
         inherited_deadline.set(None)
         self._admit(call)
         context = AsyncContext(call)
@@ -128,7 +128,7 @@ class Servicers(BaseServicers):
             if handler is None:
                 await context._send_status(Status.UNIMPLEMENTED, NOT_FOUND)
                 return
-        call._runner.is_unary = not (handler.request_streaming or handler.response_streaming)
+        call._call_state.runner.is_unary = not (handler.request_streaming or handler.response_streaming)
         behavior = behavior_of(handler)
         if not _is_async(behavior):
             await self._run_in_thread(call, handler)
@@ -171,7 +171,8 @@ async def _fail(context: AsyncContext, error: BaseException) -> None:
     call = context._call
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
-    if not (call._finished and (isinstance(error, AbortError | ClosedError) or not isinstance(error, Exception))):
+    state = call._call_state
+    if not (state.finished and (isinstance(error, AbortError | ClosedError) or not isinstance(error, Exception))):
         await context._send_status(*unexpected(error, context._code, call.method))
 
 

@@ -44,10 +44,10 @@ class Spy(Echo):
 
     def _seen(self):
         call = current_call()
-        connection = call._stream.connection
+        connection = call._call_state.stream.connection
         if "send_message" not in vars(connection.wire):
             self.watch(connection)
-        self.received.append(call._head.encoding)
+        self.received.append(call._call_state.head.encoding)
 
     async def unary(self, request):
         self._seen()
@@ -131,7 +131,7 @@ async def test_compress_false_sends_a_single_message_uncompressed():
     class Half(Echo):
         async def chat(self, stream):
             for _ in range(2):
-                requests.append(await flag_of_next(stream._stream))
+                requests.append(await flag_of_next(stream._call_state.stream))
                 message = await stream.recv_message()
                 await stream.send_message(message, compress=len(message) == 1_000)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextvars import ContextVar
+from types import SimpleNamespace
 
 import anyio
 import anyio.lowlevel
@@ -26,7 +27,7 @@ class Job:
     """A call that records what happens to it, and is its own runner."""
 
     def __init__(self, work=None):
-        self._runner = self
+        self._call_state = SimpleNamespace(runner=self)
         self.scope = None
         self.cancelled = False
         self.closed = 0

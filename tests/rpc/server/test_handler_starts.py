@@ -99,7 +99,7 @@ async def test_call_that_its_router_denies_does_not_start_its_handler():
 
 async def test_interceptor_that_answers_ok_first_still_runs_the_handler():
     async def acknowledge(call, proceed):
-        await until(lambda: call._stream.ended)  # an earlier status would cut off the request
+        await until(lambda: call._call_state.stream.ended)  # an earlier status would cut off the request
         await call.send_message(b"accepted")
         await call.send_trailing_metadata()
         await proceed(call)
@@ -347,7 +347,7 @@ async def test_handler_reads_its_request_through_a_hook_after_sending_an_error()
     class Service(Echo):
         async def sum(self, requests):
             call = current_call()
-            await until(lambda: call._stream.ended)
+            await until(lambda: call._call_state.stream.ended)
             await deny(call)
             audited.extend([request async for request in requests])
             call.abort(Status.PERMISSION_DENIED)

@@ -251,7 +251,7 @@ async def test_server_interceptor_can_shorten_but_not_extend_the_deadline():
     async def setting(call, proceed):
         call.deadline = Deadline.from_timeout(0.05 if call.metadata.get("x-hurry") else 500)
         seen.append(round(call.deadline.time_remaining()))
-        assert inherited_deadline.get() == call._deadline
+        assert inherited_deadline.get() == call._call_state.deadline
         await proceed(call)
 
     class Waiting(Echo):

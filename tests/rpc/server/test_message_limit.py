@@ -53,7 +53,7 @@ async def test_handler_can_lower_the_message_size_limit_for_its_own_call(compres
 async def test_lowered_size_limit_rejects_a_partly_received_message():
     class Late(Frugal):
         async def chat(self, stream):
-            while not stream._stream.connection.wire.streams[stream._stream.id].deframer.missing:
+            while not stream._call_state.stream.connection.wire.streams[stream._call_state.stream.id].deframer.missing:
                 await checkpoint()
             await super().chat(stream)
 

@@ -39,7 +39,7 @@ class Busy(Echo):
         self.pool, self.started = anyio.Semaphore(2), []
 
     async def unary(self, request):
-        deadline = current_call()._deadline
+        deadline = current_call()._call_state.deadline
         assert deadline is None or anyio.current_time() < deadline
         self.started.append(request)
         if request == b"pool":

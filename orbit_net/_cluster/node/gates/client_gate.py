@@ -107,7 +107,8 @@ class ClientGate:
             await proceed(call)
         except GRPCError as error:
             is_denial = error.status in (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED)
-            if is_denial and not call._runner.handled and (call.method.startswith(_OF_NODES) or self._member(call)):  # noqa: SLF001
+            is_early_denial = is_denial and not call._call_state.runner.handled
+            if is_early_denial and (call.method.startswith(_OF_NODES) or self._member(call)):
                 _log.log(
                     self._rejections.level(anyio.current_time()),
                     "an interceptor of %s rejected %s, which its peers need: "

@@ -30,11 +30,17 @@ def descriptor_of(subject: object, /) -> Any:
     :class:`LookupError` if there is no descriptor, as in code from a release without this module.
     """
     given: Any = subject
-    if hasattr(given, "_request_type"):
-        return find_descriptor(given._request_type, given.method[1:].replace("/", "."), method=True)  # noqa: SLF001
+    if hasattr(given, "_request_type"):  # a client's call
+        return _method_descriptor(given._request_type, given.method)  # noqa: SLF001
+    if hasattr(given, "_call_state"):
+        return _method_descriptor(given._call_state.request_type, given.method)
     cls: Any = given if isinstance(given, type) else type(given)
     name = _name(cls)
     return find_descriptor(cls, name) if hasattr(cls, "__proto_name__") else cls.DESCRIPTOR
+
+
+def _method_descriptor(request_type: Any, path: str) -> Any:
+    return find_descriptor(request_type, path[1:].replace("/", "."), method=True)
 
 
 def options_of(subject: object, /) -> dict[str, Any]:

@@ -139,7 +139,7 @@ async def test_idle_streams_that_have_dropped_their_messages_delay_nothing(is_ra
     class Forgetful(Batches):
         async def chat(self, stream):
             if is_raw:
-                stream._use_bytes()
+                stream._call_state.use_bytes()
             while await stream.recv_message() is not None:
                 await stream.send_message(b"" if is_raw else rows(0))
 

@@ -1,0 +1,124 @@
+"""The package uses a server call through its declared state, and leaves the public object to programs."""
+
+import ast
+import re
+from unittest import mock
+
+import pytest
+from grpclib.exceptions import GRPCError
+
+from orbit_net._rpc.server.call_state import CallState
+from orbit_net.server import ServerStream, current_call
+from orbit_net.status import Status
+from support.echo import Echo
+from support.layout import ROOT, WRITTEN, tree_of
+from support.memory import in_memory
+from support.settle import assert_no_leaks
+
+pytestmark = pytest.mark.anyio
+
+FIELDS = set(CallState.__annotations__)
+OWNER = ROOT / "_rpc/server/call.py"
+
+
+def attributes(path):
+    return [node for node in ast.walk(tree_of(path)) if isinstance(node, ast.Attribute)]
+
+
+@pytest.mark.once
+def test_every_field_of_a_call_is_declared():
+    def assigned(path, *owners):
+        stores = [node for node in attributes(path) if isinstance(node.ctx, ast.Store)]
+        return {node.attr for node in stores if ast.unparse(node.value) in owners}
+
+    assert assigned(OWNER, "self") == {"_call_state", "message_size", "trailing_metadata"}
+    assert assigned(OWNER, "state", "self._call_state") <= FIELDS
+    assert assigned(OWNER.with_name("call_state.py"), "self") <= FIELDS
+
+
+@pytest.mark.once
+@pytest.mark.slow
+def test_other_modules_use_no_private_member_of_a_call_or_its_state():
+    users = [path for path in WRITTEN if re.search(r"\b(ServerStream|_call_state)\b", path.read_text("utf-8"))]
+    assert ROOT / "_rpc/server/runner.py" in users
+    users.remove(ROOT / "_rpc/server/web/asgi.py")
+    private = {name for name in dir(ServerStream) + dir(CallState) if re.match("_[a-z]", name)} - {"_call_state"}
+    found = [
+        f"{path.relative_to(ROOT)}: {ast.unparse(node)}"
+        for path in users
+        for node in attributes(path)
+        if node.attr in private and ast.unparse(node.value).endswith(("call", "call()", "stream", "state"))
+    ]
+    assert found == []
+
+
+async def test_attributes_of_a_program_do_not_collide_with_the_state():
+    names = (FIELDS | {"state", "_state", "_call"}) - set(dir(ServerStream))
+    seen = []
+
+    async def labelling(call, proceed):
+        for name in names:
+            setattr(call, name, "mine")
+        await proceed(call)
+        seen.append({getattr(current_call(), name) for name in names})
+
+    async with in_memory(server_interceptors=[labelling]) as (server, channel, stub):
+        assert await stub.unary(b"x") == b"x"
+        await assert_no_leaks(server, channel)
+    assert seen == [{"mine"}]
+
+
+@pytest.mark.parametrize("base", [object, ServerStream])
+async def test_interceptor_can_pass_on_a_wrapper(base):
+    class Wrapper(base):
+        def __init__(self, call):
+            self._call = call
+
+        def __getattr__(self, name):
+            return getattr(self._call, name)
+
+        async def send_message(self, message):
+            await self._call.send_message(message.upper())
+
+    async def wrapping(call, proceed):
+        await proceed(Wrapper(call))
+
+    async with in_memory(server_interceptors=[wrapping]) as (_, _, stub):
+        assert await stub.unary(b"x") == b"X"
+
+
+class Fake(ServerStream):
+    method = "/test.Fake/Method"
+
+    def __init__(self):
+        self.recv_message = mock.AsyncMock()
+        self.send_message = mock.AsyncMock()
+
+
+def test_subclass_that_skips_the_constructor_has_the_defaults():
+    call = Fake()
+    call.on_receive(mock.AsyncMock())
+    with pytest.raises(GRPCError):
+        call.abort(Status.NOT_FOUND, metadata={"key": "value"})
+    assert (call.deadline, call.headers_sent, dict(call.trailing_metadata)) == (None, False, {"key": "value"})
+    assert not Fake().trailing_metadata
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        Fake,
+        mock.AsyncMock,
+        lambda: mock.Mock(spec=ServerStream),
+        lambda: mock.create_autospec(ServerStream, instance=True),
+    ],
+    ids=["subclass", "mock", "spec", "autospec"],
+)
+async def test_generator_handler_sends_to_a_test_double(make):
+    async def replies(_):
+        yield b"a"
+        yield b"b"
+
+    call = make()
+    await Echo()._unary_stream(replies)(call)
+    assert call.send_message.await_args_list == [mock.call(b"a"), mock.call(b"b")]
