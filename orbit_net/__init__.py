@@ -18,9 +18,9 @@ class _MovedModules:
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if not name.startswith("orbit_net."):
             return None
-        from orbit_net._base import moved, relocated  # noqa: PLC0415 - most programs never need the tables
+        from orbit_net._base import moved  # noqa: PLC0415 - most programs never need the tables
 
-        return relocated.spec_of(name) or moved.spec_of(name)
+        return moved.spec_of(name)
 
 
 sys.meta_path.append(_MovedModules)

@@ -1,7 +1,14 @@
-"""Keeps import paths of earlier releases, such as ``orbit_net.client.channel``, working. Loaded only on demand."""
+"""Keeps import paths of earlier releases, such as ``orbit_net.client.channel``, working. Loaded only on demand.
+
+Each former path has a :class:`Move`, which loads it. An implementation module that has moved as a whole is returned
+itself, without a warning, because a pickle names the module of each class that it contains. Any other path gives a
+module that looks each name up in the current modules, and warns.
+"""
 
 from __future__ import annotations
 
+import sys
+from functools import partial
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
@@ -13,7 +20,7 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 # For each current module, the old modules whose public or documented names it has. All are below orbit_net.
-_MOVED: Final = {
+_DEPRECATED: Final = {
     "benchmark": (
         "benchmark.latencies benchmark.repeated_call benchmark.results benchmark.run benchmark.settings "
         "benchmark.timeline"
@@ -94,30 +101,122 @@ _MOVED: Final = {
     "_rpc.http2.keepalive": ("wire.keepalive"),
 }
 
+# By the former package and the current one, both below orbit_net: the modules. ``old=new`` also changes the name.
+_RENAMED: Final = {
+    ("_tools.cli", "_tools.cli.rpc"): ("call describe list health schema_session"),
+    ("_tools.cli", "_tools.cli.codegen"): ("gen gen_reflection codec grpcio_wheel grpcio_which"),
+    ("_tools.cli", "_tools.cli.etcd"): (
+        "kv members move_leader snapshot backup etcd_output=output etcd_session=session homes backup_files"
+    ),
+    ("_tools.cli", "_tools.cli.actors"): ("invoke actor_name state state_actors state_schemas state_survey tx"),
+    ("_tools.cli", "_tools.cli.node"): ("serve config"),
+    ("_tools.cli", "_tools.cli.cluster"): ("status top"),
+    ("_tools.cli", "_tools.cli.schema"): ("requests"),
+    ("_rpc.transport", "_rpc.transport.sockets"): (
+        "address bound_address certificate connector dns happy_eyeballs loss proxy redaction shared_address socket "
+        "socket_stream tunnel unix_listener"
+    ),
+    ("_rpc.transport", "_rpc.transport.security"): ("tls tls_stream credentials roots memory_file"),
+    ("_rpc.codec", "_rpc.codec.json"): (
+        "json_codec=codec json_foreign=foreign json_reader=reader json_values=values json_writer=writer"
+    ),
+    ("_rpc.codec", "_rpc.codec.pb2"): (
+        "pb2_check=check pb2_dispatch=dispatch pb2_functions=functions pb2_source=source"
+    ),
+    ("_rpc.codec", "_rpc.codec.google"): ("bridge google_pools=pools"),
+    ("_rpc.codec", "_rpc.codec.generators"): ("compilation decoder encoder equality"),
+    ("_rpc.codec", "_rpc.codec.classes"): ("deferred oneofs replace"),
+    ("compiler", "compiler.sources"): ("buf images inputs"),
+    ("compiler", "compiler.frontend"): ("common_protos raw"),
+    ("compiler", "compiler.naming"): ("casing fallback members reserved_names symbols"),
+    ("compiler", "compiler.emitters"): (
+        "arrays base comments dependencies descriptors fields layout messages model names namespace services source "
+        "stub sync_stub"
+    ),
+    ("_cluster.node", "_cluster.node.configuration"): ("config config_errors=errors keys kinds sections sources"),
+    ("_cluster.node", "_cluster.node.store"): (
+        "state=backend store_guard=guard store_record=record store_rules=rules unhosted"
+    ),
+    ("_cluster.node", "_cluster.node.gates"): ("client_gate"),
+    ("_cluster.node", "_cluster.node.client"): ("cluster_client blocking_client"),
+    ("_cluster.node", "_tools.cli.node"): ("application program reloader"),
+    ("_cluster.actors", "_cluster.actors.links"): (
+        "link link_pool session handshake inbound_request pending_invocation wire_message fast_codec memory_quota "
+        "peer_info"
+    ),
+    ("_cluster.actors", "_cluster.actors.hosting"): ("activation actor_server mailbox runner leased_work quarantine"),
+    ("_cluster.actors", "_cluster.actors.routing"): (
+        "invocation_router invoker connection_service handover announcement deadlock"
+    ),
+    ("_cluster.actors.durable", "_cluster.actors.durable.encoding"): (
+        "values scalars classes unions conversion compiled tags rebuilt message_fields unknown_fields copies "
+        "assignments attributes state"
+    ),
+    ("_cluster.actors.durable", "_cluster.actors.durable.records"): (
+        "document receipts fingerprint archive reminders inspection clock_mark editable"
+    ),
+    ("_cluster.actors.durable", "_cluster.actors.durable.schema"): (
+        "schemas schema_file=file schema_guard=guard schema_history=history schema_rules=rules deployment "
+        "interfaces migration samples step_probe upgrade_steps"
+    ),
+    ("_cluster.actors.durable", "_cluster.actors.durable.turns"): (
+        "runner storage turn_context decisions locks transaction timers reference host repair repair_turns"
+    ),
+    ("_cluster.actors.durable", "_cluster.actors.durable.background"): ("poller backlog"),
+    ("_cluster.transactions.core", "_cluster.transactions.core"): ("step=effects"),
+    ("_rpc.http2", "_rpc.http2"): ("receipts=progress"),
+    ("_rpc.server", "_rpc.server"): ("responder=call_state"),
+    ("_base", "_base"): ("relocated=moved"),
+}
 
-def spec_of(name: str) -> ModuleSpec | None:
-    """Return the spec of a stand-in for a moved module, or None if no release had that module."""
-    old = name.removeprefix("orbit_net.")
-    targets = [f"orbit_net.{current}" for current, modules in _MOVED.items() if old in modules.split()]
-    return ModuleSpec(name, _Forwarder(targets), is_package=True) if targets else None
 
+class Move(Loader):
+    """The loader of one former path. ``targets`` are the current modules that have its names."""
 
-class _Forwarder(Loader):
-    """Loads a module that has no names of its own: it looks each one up in ``targets``, and warns."""
-
-    def __init__(self, targets: list[str]) -> None:
-        self._targets = targets
+    def __init__(self, targets: list[str], *, is_deprecated: bool) -> None:
+        self.targets = targets
+        self.is_deprecated = is_deprecated
 
     def exec_module(self, module: ModuleType) -> None:
-        def find(name: str) -> Any:
-            if name == "__all__":
-                return [each for target in self._targets for each in getattr(import_module(target), name, ())]
-            for target in () if name.startswith("_") else map(import_module, self._targets):
-                if hasattr(target, name):
-                    is_public = "._" not in target.__name__
-                    use = f"{target.__name__}.{name}" if is_public else "the public API instead of this internal name"
-                    warn_deprecated(f"{module.__name__}.{name}", use)
-                    return getattr(target, name)
-            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}", name=name, obj=module)
+        """Make ``module`` forward to the targets, or replace it with the only one."""
+        if self.is_deprecated:
+            vars(module)["__getattr__"] = partial(self._find, module)
+        else:
+            # An import returns what it then finds in sys.modules, as the language reference specifies ("Loading").
+            sys.modules[module.__name__] = import_module(self.targets[0])
 
-        vars(module)["__getattr__"] = find
+    def _find(self, module: ModuleType, name: str) -> Any:
+        if name == "__all__":
+            return [each for target in self.targets for each in getattr(import_module(target), name, ())]
+        for target in () if name.startswith("_") else map(import_module, self.targets):
+            if hasattr(target, name):
+                is_public = "._" not in target.__name__
+                use = f"{target.__name__}.{name}" if is_public else "the public API instead of this internal name"
+                warn_deprecated(f"{module.__name__}.{name}", use)
+                return getattr(target, name)
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}", name=name, obj=module)
+
+
+def _moves() -> dict[str, Move]:
+    moves: dict[str, Move] = {}
+    for current, paths in _DEPRECATED.items():
+        for path in paths.split():
+            move = moves.setdefault(f"orbit_net.{path}", Move([], is_deprecated=True))
+            move.targets.append(f"orbit_net.{current}")
+    for (former, current), entries in _RENAMED.items():
+        for entry in entries.split():
+            old, _, new = entry.partition("=")
+            moves[f"orbit_net.{former}.{old}"] = Move([f"orbit_net.{current}.{new or old}"], is_deprecated=False)
+    return moves
+
+
+MOVES: Final = _moves()
+"""The loader of each former path."""
+
+
+def spec_of(name: str) -> ModuleSpec | None:
+    """Return the spec of a former path, or None if no release had that module."""
+    move = MOVES.get(name)
+    if move is None:
+        return None
+    return ModuleSpec(name, move, is_package=move.is_deprecated)  # other former paths may lie below a deprecated one

@@ -22,8 +22,8 @@ from website.reference import public
 
 import orbit_net.client
 import orbit_net.messaging
+from orbit_net._base.moved import MOVES
 from orbit_net._base.public import is_value
-from orbit_net._base.relocated import RELOCATED
 from orbit_net.actors import Actor, ActorServer
 from orbit_net.client import Channel
 from orbit_net.server import Server
@@ -121,8 +121,9 @@ def test_pickled_values_of_an_earlier_release_land_in_their_own_fields(release, 
 
 @pytest.mark.slow
 def test_relocated_module_is_found_at_its_former_path():
-    for former, current in RELOCATED.items():
-        assert import_module(former) is import_module(current)
+    for former, move in MOVES.items():
+        if not move.is_deprecated:
+            assert import_module(former) is import_module(*move.targets)
 
 
 @pytest.mark.slow

@@ -37,8 +37,8 @@ PLACEHOLDERS = {
 
 OWN_CLASSES = {
     "_base/deprecation.py",
+    "_base/moved.py",
     "_base/public.py",
-    "_base/relocated.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",
     "_rpc/codec/generators/compilation.py",
