@@ -148,8 +148,16 @@ class Deframer:
     def _keep(self, data: bytes, start: int, stop: int) -> BytesIO:
         """Buffer a part of the current message, and return the buffer."""
         buffer = self._buffer = self._buffer or BytesIO()
+        kept = buffer.tell()
+        size = kept + self.missing
+        last_quarter = size // 4
         self.missing -= stop - start
-        # The buffer grows with what arrives, since the announced length is untrusted.
+        # The buffer grows with what arrives, since the announced length is untrusted. But BytesIO over-allocates, and
+        # a buffer that outgrows its message cannot reuse the memory of the previous one. So reserve the end exactly.
+        if 0 < self.missing <= last_quarter < size - kept:
+            buffer.seek(size - 1)
+            buffer.write(b"\0")
+            buffer.seek(kept)
         buffer.write(memoryview(data)[start:stop])
         return buffer
 

@@ -150,8 +150,8 @@ def test_deframer_buffers_a_large_message_incrementally_without_a_copy():
         for number in range(1, size // len(chunk) + 1):
             deframer.feed(bytes(len(chunk)), 0, len(chunk), messages)
             held, peak = memory()
-            assert held < number * len(chunk) * 4 + 10_000
-    assert peak < size * 9 / 8 + 10_000
+            assert held < number * len(chunk) * 4 / 3 + 10_000
+    assert peak < size + len(chunk) + 10_000
     assert messages == [bytes(size)]
 
 

@@ -119,6 +119,9 @@ class _SelectorWaiter:
 
 
 _CHUNK: Final = 65_536
+_MAX_READ: Final = 262_144
+"""The largest default read. Larger buffers fragment the heap around a growing message, so that glibc returns the
+memory after each message. Faulting it in again costs far more than the additional reads."""
 _YIELD_AFTER: Final = 1_048_576
 """Bytes read or written without waiting, after which the task yields to the event loop."""
 _MAX_PARTS: Final = 64
@@ -159,7 +162,7 @@ class SocketStream(abc.ByteStream):
     async def receive(self, max_bytes: int | None = None) -> bytes:
         """Return up to ``max_bytes`` of received data. Raises :class:`anyio.EndOfStream` at EOF.
 
-        The default size adapts between 64 KiB and 1 MiB.
+        The default size adapts between 64 KiB and 256 KiB.
         """
         if self._closed:
             raise anyio.ClosedResourceError
@@ -183,7 +186,7 @@ class SocketStream(abc.ByteStream):
         self._received += size
         # Grow the buffer during a large transfer.
         if self._is_full:
-            self._read_size = min(2 * room, _YIELD_AFTER)
+            self._read_size = min(2 * room, _MAX_READ)
         elif size < room >> 2:
             self._read_size = _CHUNK
         return data
