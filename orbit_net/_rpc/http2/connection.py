@@ -56,7 +56,8 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.stream import H2Stream
 
 
-_SEND_BUDGET: Final = 262_144
+SEND_BUDGET: Final = 262_144
+"""Bytes of DATA in one batch. A control frame may have to wait until the peer has read that much."""
 
 
 class H2Connection:
@@ -371,11 +372,11 @@ class H2Connection:
         """Whether :meth:`data_to_send` would return bytes now."""
         return self.outbox.pending
 
-    def data_to_send(self, budget: int = _SEND_BUDGET) -> bytes:
+    def data_to_send(self, budget: int = SEND_BUDGET) -> bytes:
         """Return the bytes to write now: all control frames and about ``budget`` bytes of data; empty for none."""
         return b"".join(self.pieces_to_send(budget))
 
-    def pieces_to_send(self, budget: int = _SEND_BUDGET) -> list[bytes | memoryview]:
+    def pieces_to_send(self, budget: int = SEND_BUDGET) -> list[bytes | memoryview]:
         """Like :meth:`data_to_send`, but as a list of buffers, with large messages as zero-copy views."""
         outbox = self.outbox
         pieces = outbox.take(budget)

@@ -536,6 +536,9 @@ class Connection:
 
     async def _read(self, upkeep: ConnectionTimers) -> None:
         receive, wire, writer = self._transport.receive, self.wire, self.writer
+        # Only TlsStream itself: a subclass or a wrapper may have its own default.
+        if read_size := vars(type(self._transport)).get("_bulk_read"):
+            receive = partial(receive, read_size)
         state, peer, guard = wire.state, wire.peer, wire.guard
         current_time, queue = clock(), self._fair_queue
         unanswered, unanswered_since = 0, guard.now
@@ -577,7 +580,9 @@ class Connection:
                 unanswered -= len(unprocessed)
             if events:
                 self.dispatch(events)
+                del events[:]  # or the last messages would stay in memory until the next read
             unnoted += len(data) - len(unprocessed)
+            del data
             if unnoted >= _NOTED_TOGETHER:
                 self._note_bytes(unnoted)
                 unnoted = 0

@@ -96,6 +96,19 @@ class Delivery:
             tune(self.raw, socket.IPPROTO_TCP, option, value)
 
 
+def free_send_space(transport: ByteStream) -> int:
+    """Return a low estimate of the bytes that a byte stream's socket would accept now; 0 where unknown."""
+    socket_state = getattr(transport, "_socket_state", None)
+    if sys.platform == "linux" and socket_state is not None:
+        raw, _, unsent = socket_state()
+        with suppress(OSError, ValueError):  # it is closed, or a sandbox lacks these calls
+            queued: int = struct.unpack("i", ioctl(raw.fileno(), TIOCOUTQ, bytes(4)))[0]
+            # socket(7): half of the reported size is for the kernel's bookkeeping.
+            capacity: int = raw.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
+            return 0 if unsent else max(capacity - queued, 0)
+    return 0
+
+
 def _send_queue(raw: socket.socket) -> tuple[int, int, int]:
     """Return a TCP socket's unacknowledged bytes, unanswered retries, and segments in flight; 0 where unknown."""
     with suppress(OSError, ValueError, struct.error):  # it is closed, or a sandbox lacks these calls

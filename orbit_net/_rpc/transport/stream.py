@@ -293,6 +293,8 @@ class Stream:
     def send(self, message: bytes, *, end: bool = False) -> bool:
         """Queue a gRPC message. Return False if the send queue is now full: await :meth:`room` before sending more."""
         has_room = self.connection.wire.send_message(self.id, message, end=end)
+        if not has_room:
+            self.connection.writer.on_queue_full(len(message))
         self.connection.wake_writer()
         meter = self.meter
         if meter is not None:
@@ -370,6 +372,7 @@ class Stream:
         """
         wire = self.connection.wire
         self.connection.writer.write_corked()
+        self.connection.writer.gather(self.id)
         # A server that has responded early reads no more, so a client's window would never reopen. On a server, the end
         # of the request does not affect the response.
         while not (self.failure or self.released or (self.ended and wire.client)) and wire.watch(self.id):

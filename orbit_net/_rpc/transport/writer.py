@@ -12,6 +12,12 @@ Frames are written inline in two cases:
 - When half of the open streams have frames queued, and the writer task has not run yet. With 20 open streams, the peer
   can thus work on 10 of them while the others prepare their frames. This case needs at least 2 ready streams, and 32
   are always enough.
+
+A large message fills its stream's queue alone. If its sender then had to wait for the writer task, each message would
+cost a write and two passes of the event loop. Instead, the sender moves the message to the next batch, and continues
+(:meth:`Writer.gather`). That requires flow-control credit for the message, and free space in the socket for the batch.
+These bytes would have been written without a wait anyway, so a stalled stream accepts no more, and a control frame
+waits behind no more. Where the free space is unknown, senders wait for the task.
 """
 
 from __future__ import annotations
@@ -22,6 +28,9 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.backend import wakeups
+from orbit_net._base.observe.topics import stopwatch
+from orbit_net._rpc.http2.connection import SEND_BUDGET
+from orbit_net._rpc.transport.delivery import free_send_space
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized
@@ -40,6 +49,12 @@ _PART_STREAMS: Final = 32
 The task runs only after all calls that are ready. If it wrote the whole batch then, the peer would wait until that
 moment and we would wait for its whole answer, so that the two would never work at the same time.
 """
+_MAX_BATCH: Final = 1_048_576
+"""Bytes of DATA in a batch that the socket has space for. A socket stream yields to the event loop after as many."""
+_GATHER_FROM: Final = 16_384
+"""Bytes from which messages are gathered. Smaller ones already share a write, since many fit in a stream's queue."""
+_GATHER_TIME: Final = 0.001
+"""Seconds for which a batch is gathered. A slower sender would save little, and delay its messages and other tasks."""
 
 
 class _Rest:
@@ -61,12 +76,15 @@ class Writer:
     __slots__ = (
         "_corked",
         "_flushed",
+        "_gather_until",
+        "_gathered",
         "_idle",
         "_messages",
         "_on_drained",
         "_part",
         "_rests",
         "_send_now",
+        "_space",
         "_streams",
         "_transport",
         "_wake_pending",
@@ -100,6 +118,11 @@ class Writer:
         """Streams per part, from the task's wake-up until it runs. 0 otherwise, and once the socket is full."""
         self._messages = 0
         self._rests = 0
+        self._gathered: list[bytes | memoryview] = []
+        """The start of the next batch. The task is awake while there is any."""
+        self._gather_until: float | None = None
+        self._space: int | None = None
+        """Bytes that the next batch may still gather. None until the socket was queried."""
         self._send_now: Callable[[list[bytes | memoryview]], bool] | None = getattr(transport, "send_now", None)
 
     @property
@@ -154,6 +177,30 @@ class Writer:
         self._idle = None
         idle.set()
 
+    def on_queue_full(self, message_size: int) -> None:
+        """Record that a message has filled its stream's queue. A large one starts the time for :meth:`gather`."""
+        if self._gather_until is None and message_size >= _GATHER_FROM:
+            self._gather_until = stopwatch.now() + _GATHER_TIME
+
+    def gather(self, stream_id: int) -> None:
+        """Move the queued frames to the next batch, if that empties a stream's queue and delays nothing."""
+        if self._gather_until is None or self._idle is not None or self.is_blocked:
+            return
+        wire = self._wire
+        stream = wire.streams.get(stream_id)
+        size = wire.outbox.data_size
+        # Streams that send at the same time share a write already.
+        if stream is None or not size or stream.out_size != size:
+            return
+        if size > min(stream.send_window, wire.outbox.window, SEND_BUDGET) or stopwatch.now() > self._gather_until:
+            return
+        if self._space is None:
+            self._space = min(free_send_space(self._transport), _MAX_BATCH)
+        if size <= self._space:
+            self._space -= size
+            self._gathered += wire.pieces_to_send()
+            self.handed = wire.state.next_stream_id  # their headers can no longer be discarded
+
     def rest(self, resume: Callable[[], object]) -> None:
         """Make an idle :meth:`run` return. ``resume()`` is called when there is something to write again."""
         idle = self._idle
@@ -165,6 +212,7 @@ class Writer:
     def stop(self) -> None:
         """Ignore further wake-ups: the connection has closed."""
         self._idle, self._part = None, 0
+        self._gathered.clear()
 
     async def run(self) -> bool:
         """Write until the connection has finished. Errors of the byte stream propagate.
@@ -201,7 +249,15 @@ class Writer:
     def _take(self) -> list[bytes | memoryview]:
         """Take the next batch from the queue, and wake the senders that now have capacity."""
         wire = self._wire
-        pieces = wire.pieces_to_send()
+        if self._gathered:
+            pieces = self._gathered + wire.pieces_to_send()
+            self._gathered.clear()
+        elif wire.outbox.data_size > SEND_BUDGET and wire.outbox.ready_streams:
+            space = min(free_send_space(self._transport), _MAX_BATCH)
+            pieces = wire.pieces_to_send(max(space, SEND_BUDGET))
+        else:
+            pieces = wire.pieces_to_send()
+        self._gather_until = self._space = None
         if wire.outbox.drained:
             self._on_drained()
         if self._flushed is not None:

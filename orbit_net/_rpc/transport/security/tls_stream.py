@@ -29,7 +29,7 @@ from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
 
 _LEAVES_ERRORS: Final = sys.implementation.name == "pypy"
@@ -159,11 +159,32 @@ def _verification(error: ssl.SSLCertVerificationError, peer: str, host: str | No
     return f"the {peer}'s certificate {text or 'was not accepted: ' + error.verify_message}"
 
 
+_RECORD: Final = 16_384
+"""The most plaintext in a record (RFC 8446 §5.1). A read allocates its whole limit, so it requests no more."""
 _CHUNK: Final = 65_536
+"""The most bytes that enter a memory BIO at a time: four full records. A BIO never shrinks, and cannot be replaced."""
 _LINGER: Final = 1.0
 """Seconds for a rejected peer to read our alert. Closing immediately would reset the connection."""
 _ALERT: Final = b"\x15\x03\x03\x00\x02\x02\x0a"
 """An unencrypted fatal alert (unexpected_message), by which a plaintext client can recognize a TLS server."""
+
+
+def _chunks(pieces: Sequence[bytes | memoryview]) -> Iterator[bytes | memoryview]:
+    """Yield the bytes of ``pieces`` in chunks of ``_CHUNK``. Only a chunk that spans several pieces is copied."""
+    parts: list[memoryview] = []
+    space = _CHUNK
+    for piece in pieces:
+        rest = memoryview(piece).cast("B")
+        while len(rest) >= space:
+            yield b"".join([*parts, rest[:space]]) if parts else rest[:space]
+            rest = rest[space:]
+            parts.clear()
+            space = _CHUNK
+        if rest:
+            parts.append(rest)
+            space -= len(rest)
+    if parts:
+        yield b"".join(parts)
 
 
 @set_module("orbit_net.net")
@@ -175,6 +196,8 @@ class TlsStream(ByteStream):
     write, as RFC 8446 §4.6.3 allows. Over a :class:`SocketStream` it also has ``send_now`` and :meth:`flush`.
     """
 
+    _bulk_read: Final = 524_288
+    """The limit with which an HTTP/2 connection receives, so that it parses a whole read of the socket together."""
     _socket: SocketStream
     send_now: Callable[[Sequence[bytes | memoryview]], bool]
 
@@ -192,6 +215,7 @@ class TlsStream(ByteStream):
         self._context = context
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
+        self._backlog: memoryview | None = None  # ciphertext that was received, and follows that in _incoming
         self._server = host is None
         self._host = host
         self._has_certificate = has_certificate
@@ -346,16 +370,23 @@ class TlsStream(ByteStream):
                 if self._closing:
                     self._discarded_at = anyio.current_time()
                 else:
-                    self._incoming.write(data)
+                    size = len(data)
+                    if size <= _CHUNK:
+                        self._incoming.write(data)
+                    else:
+                        self._backlog = memoryview(data)
+                    del data  # an incomplete record must not keep the whole read in memory
                     # Each record takes a call of OpenSSL, and may hold a single byte or none.
-                    if len(data) > SMALL and (queue := current_fair_queue()).is_full(len(data)):
-                        await queue.wait(self, len(data))
+                    if size > SMALL and (queue := current_fair_queue()).is_full(size):
+                        await queue.wait(self, size)
 
     def _has_input(self) -> bool:
         """Return whether data, an alert or EOF has arrived, as opposed to nothing or only session tickets.
 
         Does not block. It consumes the input, so the stream must be closed if there was any.
         """
+        if self._backlog is not None:  # more than tickets can be
+            return True
         try:
             if isinstance(self._transport, SocketStream):
                 with suppress(BlockingIOError):
@@ -381,13 +412,15 @@ class TlsStream(ByteStream):
         """Decrypt all complete records, up to ``limit`` bytes. OpenSSL returns one record (16 KiB) per read."""
         if self._unread is not None:
             raise self._unread
-        data = self._ssl.read(limit)
-        if not self._incoming.pending or not data:
+        incoming = self._incoming
+        read = self._ssl.read if self._backlog is None else self._read_backlog
+        data = read(min(limit, _RECORD))
+        if not (incoming.pending or self._backlog) or not data:
             return data
         parts, size = [data], len(data)
-        while self._incoming.pending and size < limit:
+        while size < limit and (self._backlog or incoming.pending):
             try:
-                data = self._ssl.read(limit - size)
+                data = read(min(limit - size, _RECORD))
             except ssl.SSLWantReadError:
                 break
             except ssl.SSLError as error:
@@ -399,13 +432,38 @@ class TlsStream(ByteStream):
             size += len(data)
         return b"".join(parts)
 
+    def _read_backlog(self, limit: int) -> bytes:
+        """Decrypt one record, and refill the BIO from the backlog as needed."""
+        incoming = self._incoming
+        while (backlog := self._backlog) is not None:
+            # Refill before the BIO runs dry: an exception costs as much as a record.
+            if incoming.pending <= _RECORD:
+                size = incoming.write(backlog[:_CHUNK])
+                self._backlog = backlog[size:] or None
+            try:
+                return self._ssl.read(limit)
+            except ssl.SSLWantReadError:
+                continue
+        return self._ssl.read(limit)
+
+    def _encrypt(self, pieces: Sequence[bytes | memoryview]) -> list[bytes]:
+        """Return the TLS records for ``pieces``. No write is partial, since a memory BIO is unbounded."""
+        if len(pieces) == 1 and len(pieces[0]) <= _CHUNK:  # hot path: small calls
+            self._ssl.write(pieces[0])
+            return [self._outgoing.read()]
+        records = []
+        for chunk in _chunks(pieces):
+            self._ssl.write(chunk)
+            records.append(self._outgoing.read())
+        return records
+
     def _send_now(self, pieces: Sequence[bytes | memoryview]) -> bool:
         try:
-            self._ssl.write(b"".join(pieces))
+            records = self._encrypt(pieces)
         except ssl.SSLError as error:
             self._unsent = error
             return False
-        return self._socket.send_now((self._outgoing.read(),))
+        return self._socket.send_now(records)
 
     async def flush(self) -> None:
         """Send the buffered encrypted bytes; see :meth:`SocketStream.flush <orbit_net.net.SocketStream.flush>`."""
@@ -416,10 +474,10 @@ class TlsStream(ByteStream):
     async def send(self, item: bytes) -> None:
         """Encrypt and send. Only one task may send, and cancellation leaves the stream unusable."""
         try:
-            self._ssl.write(item)  # never partial: a memory BIO is unbounded
+            records = self._encrypt((item,))
         except ssl.SSLError as error:
             raise anyio.BrokenResourceError(self._explain(error)) from error
-        await self._transport.send(self._outgoing.read())
+        await self._transport.send(b"".join(records))
 
     async def _flush(self) -> None:
         if self._outgoing.pending:
