@@ -165,10 +165,6 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         """The HTTP/2 stream under grpclib's name for it, for programs that read it there."""
         return self._call_state.stream
 
-    @cached_property
-    def _runner(self) -> HandlerRunner:
-        return self._call_state.runner
-
     @property
     def method(self) -> str:
         """The path of the method: ``/package.Service/Method``."""

@@ -41,7 +41,6 @@ def test_every_field_of_a_call_is_declared():
 def test_other_modules_use_no_private_member_of_a_call_or_its_state():
     users = [path for path in WRITTEN if re.search(r"\b(ServerStream|_call_state)\b", path.read_text("utf-8"))]
     assert ROOT / "_rpc/server/runner.py" in users
-    users.remove(ROOT / "_rpc/server/web/asgi.py")
     private = {name for name in dir(ServerStream) + dir(CallState) if re.match("_[a-z]", name)} - {"_call_state"}
     found = [
         f"{path.relative_to(ROOT)}: {ast.unparse(node)}"

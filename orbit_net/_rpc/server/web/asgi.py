@@ -132,7 +132,7 @@ class AsgiExchange(BufferedExchange):
                 scope.cancel()
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
-        runner, pacer = call._runner, current_pacer()  # noqa: SLF001
+        runner, pacer = call._call_state.runner, current_pacer()
         task, cancelling = current_backend().current_task(), cancellation_probe()
         requests = cancelling()
         try:
