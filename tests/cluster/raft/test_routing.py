@@ -2,10 +2,13 @@
 
 import logging
 
+import anyio
 import pytest
+from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, TimeoutNow, VoteRequest, VoteResponse
 from orbit_net._cluster.raft.routing import MessageRouter, ReplyQueue, ReplyRouter
+from orbit_net.testing import virtual_time
 
 pytestmark = pytest.mark.anyio
 
@@ -81,3 +84,11 @@ async def test_message_router_logs_a_transport_exception_instead_of_raising(rout
         router.send(REQUEST)
     assert ["<Transport> failed" in message for message in caplog.messages] == [True]
     assert "default:a" in repr(router)
+
+
+async def test_unary_request_without_a_response_fails_after_five_seconds():
+    async with virtual_time():
+        started = anyio.current_time()
+        with pytest.raises(GRPCError, match="timed out processing the request"):
+            await ReplyRouter().ask(REQUEST, lambda _: None)
+        assert anyio.current_time() - started == pytest.approx(5, abs=0.1)
