@@ -54,7 +54,7 @@ from orbit_net._rpc.http2.limits import UNSEEN_LAG
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings, StallBudget
 from orbit_net._rpc.http2.progress import PROGRESS_BYTES, PROGRESS_INTERVAL, confirm_arrival
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
-from orbit_net._rpc.transport.delivery import Delivery
+from orbit_net._rpc.transport.delivery import Delivery, free_send_space
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
 from orbit_net._rpc.transport.sockets.redaction import quiet_hpack
@@ -273,7 +273,8 @@ class Connection:
         self._streams: dict[int, Stream] = {}
         self.late_answers = LateAnswers(self.wire)
         dispatcher = EventDispatcher(self, self._streams, on_request)
-        self.writer = Writer(self.wire, transport, self._streams, dispatcher.on_drained)
+        free_space = partial(free_send_space, transport)
+        self.writer = Writer(self.wire, transport, self._streams, dispatcher.on_drained, free_space)
         self.wake_writer = self.writer.wake
         self.dispatch = dispatcher.dispatch
         self._timer_settings = upkeep or _NO_TIMEOUTS

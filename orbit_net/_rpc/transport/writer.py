@@ -30,7 +30,6 @@ import anyio
 from orbit_net._base.aio.backend import wakeups
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.http2.connection import SEND_BUDGET
-from orbit_net._rpc.transport.delivery import free_send_space
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized
@@ -76,6 +75,7 @@ class Writer:
     __slots__ = (
         "_corked",
         "_flushed",
+        "_free_space",
         "_gather_until",
         "_gathered",
         "_idle",
@@ -98,7 +98,12 @@ class Writer:
     )
 
     def __init__(
-        self, wire: H2Connection, transport: ByteStream, streams: Sized, on_drained: Callable[[], None]
+        self,
+        wire: H2Connection,
+        transport: ByteStream,
+        streams: Sized,
+        on_drained: Callable[[], None],
+        free_space: Callable[[], int] = int,
     ) -> None:
         self.new_event: Callable[[], Wakeup] = anyio.Event
         """Creates the event that a receiver waits on. Once the writer runs, it is the backend's native one."""
@@ -110,6 +115,8 @@ class Writer:
         self._transport = transport
         self._streams = streams
         self._on_drained = on_drained
+        self._free_space = free_space
+        """Returns the bytes that the socket would accept now, or 0 if that is unknown."""
         self._idle: Wakeup | _Rest | None = None
         self._flushed: anyio.Event | None = None
         self.heard = True
@@ -195,7 +202,7 @@ class Writer:
         if size > min(stream.send_window, wire.outbox.window, SEND_BUDGET) or stopwatch.now() > self._gather_until:
             return
         if self._space is None:
-            self._space = min(free_send_space(self._transport), _MAX_BATCH)
+            self._space = min(self._free_space(), _MAX_BATCH)
         if size <= self._space:
             self._space -= size
             self._gathered += wire.pieces_to_send()
@@ -253,7 +260,7 @@ class Writer:
             pieces = self._gathered + wire.pieces_to_send()
             self._gathered.clear()
         elif wire.outbox.data_size > SEND_BUDGET and wire.outbox.ready_streams:
-            space = min(free_send_space(self._transport), _MAX_BATCH)
+            space = min(self._free_space(), _MAX_BATCH)
             pieces = wire.pieces_to_send(max(space, SEND_BUDGET))
         else:
             pieces = wire.pieces_to_send()

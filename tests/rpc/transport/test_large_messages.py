@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from orbit_net._rpc.http2 import HeaderTemplate, WireSettings
-from orbit_net._rpc.transport import writer
+from orbit_net._rpc.transport import connection, writer
 from orbit_net._rpc.transport.delivery import free_send_space
 from orbit_net._rpc.transport.security.tls_stream import _chunks
 from orbit_net.net import Connection, Credentials, SocketStream
@@ -76,7 +76,7 @@ def upload(monkeypatch):
 
     @asynccontextmanager
     async def opened(*, plain=False, capacity=64 * MIB, stream_window=4 * MIB, connection_window=4 * MIB):
-        monkeypatch.setattr(writer, "free_send_space", lambda pipe: 0 if plain else max(pipe.capacity, 0))
+        monkeypatch.setattr(connection, "free_send_space", lambda pipe: 0 if plain else max(pipe.capacity, 0))
         settings = WireSettings(stream_window=stream_window, connection_window=connection_window)
         requests = []
         async with pipes(capacity) as (near, far, tasks):
