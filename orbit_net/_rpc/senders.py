@@ -58,7 +58,7 @@ class _Turn:
     async def __aenter__(self) -> None:
         await anyio.lowlevel.checkpoint_if_cancelled()
         senders = self._senders
-        task = id(current_backend().current_task())  # the ID of anyio.get_current_task(), at a fraction of its cost
+        task = id(current_backend().current_task())  # far cheaper than anyio.get_current_task()
         if task == senders._holder:  # noqa: SLF001 - a hook sends a message of its own
             return
         self._task = task

@@ -76,7 +76,7 @@ class ResponseSenders(Senders):
         return first if self.waiting and isinstance(first := self.waiting[0], Offer) else None
 
     async def _send_offers(self, scope: anyio.CancelScope) -> None:
-        self._holder = anyio.get_current_task().id
+        self._holder = id(current_backend().current_task())
         try:
             with scope:
                 while not scope.cancel_called and (offer := self._first_offer()) is not None:
