@@ -154,10 +154,15 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     @cached_property
     def _call_state(self) -> CallState:
         """The state of a subclass that skips the constructor: that of the call it wraps, or else the defaults."""
-        with suppress(AttributeError):
-            return self.__getattr__("_call_state")  # type: ignore[attr-defined,no-any-return]
         state = CallState()
         state.hooks = super()._hooks
+        with suppress(AttributeError):
+            wrapped = self.__getattr__("_call_state")  # type: ignore[attr-defined]
+            if isinstance(wrapped, CallState):
+                return wrapped
+            for name in CallState.__annotations__:  # a mock supplies only the fields without a default
+                if not hasattr(state, name):
+                    setattr(state, name, getattr(wrapped, name))
         return state
 
     @cached_property
@@ -346,7 +351,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
             and state.context.settings.response_headers == "first-request"
             and not state.head.defers_headers
         ):
-            await state.open_response("the handler first read a request")
+            await state.open_response("the handler first read a request", self)
         received = await stream.receive()
         if received is None:
             if stream.failure is not None:
@@ -399,7 +404,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         state = self._call_state
         state.unfinished = reading
         try:
-            message: Request = await state.finish_reading(reading)
+            message: Request = await state.finish_reading(reading, self)
         except MessageError as error:
             raise self._not_inflated(error) from None
         except CodecError as error:
@@ -545,20 +550,20 @@ class ServerStream(Hooked, Generic[Request, Reply]):
                 if yields:
                     await anyio.lowlevel.checkpoint()
                 await state.room()
-                await state.send_through_hooks(message, compress)
+                await state.send_through_hooks(message, compress, self)
         elif not (state.hooks.sees_messages or state.trailers_sent or state.stream.failure is not None):
             state.queue(state.encode(message), compress)
         elif state.server_streaming:
             senders = state.senders = state.senders or ResponseSenders()
             senders.in_hooks += 1
             try:
-                await state.send_through_hooks(message, compress)
+                await state.send_through_hooks(message, compress, self)
             finally:
                 senders.in_hooks -= 1
                 if senders.offered:
                     senders.advance()
         else:
-            await state.send_through_hooks(message, compress)
+            await state.send_through_hooks(message, compress, self)
 
     def send_nowait(self, message: Reply, *, compress: bool = True, max_queued: int = 1_048_576) -> bool:
         """Queue one message without waiting, for a publisher that must not be held up by a slow subscriber.

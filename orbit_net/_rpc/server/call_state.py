@@ -4,7 +4,8 @@ A program sees a :class:`~orbit_net.server.ServerStream`, whose names are public
 its own. The package keeps its data in one :class:`CallState`, as ``call._call_state``, and uses no other private member
 of a call. That is an attribute, and not a function, so that it adds no function call and a wrapper forwards it.
 
-``cancelled`` and ``message_size`` are public attributes, and so are stored on the ``ServerStream``.
+``cancelled`` and ``message_size`` are public attributes, and so are stored on the ``ServerStream``. An interceptor
+may wrap a call in a subclass, which shares its state. So some operations take the ``call`` that the program has used.
 """
 
 from __future__ import annotations
@@ -195,7 +196,7 @@ class CallState:
         writer = self.stream.connection.writer
         return Sender("essential request" if self.head.is_essential else "request", host, writer)
 
-    async def finish_reading(self, reading: Reading) -> Any:
+    async def finish_reading(self, reading: Reading, call: ServerStream[Any, Any]) -> Any:
         """Return the message of ``reading``, within the server's budget of memory."""
         claim = self.context.memory.claim_of(self.stream)
         claim.is_reading = True
@@ -205,9 +206,7 @@ class CallState:
         finally:
             claim.is_reading = False
             if reading.has_ended and not claim.is_closed:
-                size = len(reading.data)
-                if self.call is not None:
-                    self.call.message_size = size
+                size = call.message_size = len(reading.data)
                 self.context.memory.settle(claim, message, size, reading.memory)
         return message
 
@@ -217,17 +216,17 @@ class CallState:
 
     # --- sending ---
 
-    async def open_response(self, when: str) -> None:
+    async def open_response(self, when: str, call: ServerStream[Any, Any] | None = None) -> None:
         """Send the headers before any message: a client may wait for them before it sends."""
         # Even if a request has already arrived, or a handler that sets its metadata late would fail only sometimes.
         if not (self.trailers_sent or self.stream.failure is not None):
             self.early = _hint(when)
             if self.hooks.sees_metadata:
-                await self._dispatch_headers()
+                await self._dispatch_headers(call)
             else:
                 self.send_headers()
 
-    async def _dispatch_headers(self) -> None:
+    async def _dispatch_headers(self, call: ServerStream[Any, Any] | None) -> None:
         """Send the headers through the hooks, unless they were already sent."""
         # A hook may await, and another task of the handler may send its first message meanwhile.
         if self.headers_lock is None:
@@ -237,7 +236,7 @@ class CallState:
                 if self.call is None:  # closed without trailers, so the stream has failed
                     self.check_open()
                 else:
-                    await self.call.send_initial_metadata()
+                    await (self.call if call is None else call).send_initial_metadata()
 
     def send_headers(self) -> None:
         """Send the response headers, without running hooks."""
@@ -275,11 +274,11 @@ class CallState:
             self.senders = self.senders or ResponseSenders()
             self.senders.full = True
 
-    async def send_through_hooks(self, message: Any, compress: bool) -> None:
+    async def send_through_hooks(self, message: Any, compress: bool, call: ServerStream[Any, Any] | None) -> None:
         """Pass a response through the hooks and queue it. Raises if the call has ended."""
         if self.hooks.sees_messages and not self.finished:
             if self.hooks.sees_metadata and not self.headers_sent:  # they see the headers before the message
-                await self._dispatch_headers()
+                await self._dispatch_headers(call)
             message = await self.hooks.sent(message)
         if self.finished:
             # Deliver the handler's pending cancellation here, and not in the cleanup that the error would start.
@@ -328,7 +327,7 @@ class CallState:
             if copy is None:
                 self.queue(data, compress)
             else:
-                await self.send_through_hooks(copy(), compress)
+                await self.send_through_hooks(copy(), compress, self.call)
         except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
             await self.finish_with_exception(error)
             if self.call is not None:

@@ -201,7 +201,9 @@ async def run_handler(call: Call) -> None:
         runner.inner_task = id(current_backend().current_task())
     func = state.handler.func
     if state.hooks.sees_metadata:
-        state.metadata, func = await state.hooks.built_in.dispatch_request(call, func, state.head.content_type)
+        metadata, func = await state.hooks.built_in.dispatch_request(call, func, state.head.content_type)
+        if call is state.call or call.metadata is state.metadata:  # a wrapper may have metadata of its own
+            state.metadata = metadata
     # After the interceptors and hooks, so that a call they reject gets a trailers-only response.
     if (state.client_streaming or state.server_streaming) and state.context.settings.response_headers == "at-once":
         await state.open_response("the handler was called")

@@ -130,7 +130,7 @@ class AsyncContext(BaseContext, ServicerContext[Any, Any]):
     async def _finish_reading(self, reading: Reading) -> Any:
         deserialized = self._deserialized = anyio.Event()
         try:
-            return await self._call._call_state.finish_reading(reading)
+            return await self._call._call_state.finish_reading(reading, self._call)
         finally:
             self._deserialized = None
             deserialized.set()

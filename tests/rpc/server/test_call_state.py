@@ -5,6 +5,8 @@ import re
 from unittest import mock
 
 import pytest
+from grpclib.const import Cardinality
+from grpclib.events import RecvRequest, listen
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.server.call_state import CallState
@@ -67,15 +69,21 @@ async def test_attributes_of_a_program_do_not_collide_with_the_state():
     assert seen == [{"mine"}]
 
 
-@pytest.mark.parametrize("base", [object, ServerStream])
+class Forwarder:
+    def __init__(self, call):
+        self._call = call
+
+    def __getattr__(self, name):
+        return getattr(self._call, name)
+
+
+class ForwardingStream(Forwarder, ServerStream):
+    pass
+
+
+@pytest.mark.parametrize("base", [Forwarder, ForwardingStream])
 async def test_interceptor_can_pass_on_a_wrapper(base):
     class Wrapper(base):
-        def __init__(self, call):
-            self._call = call
-
-        def __getattr__(self, name):
-            return getattr(self._call, name)
-
         async def send_message(self, message):
             await self._call.send_message(message.upper())
 
@@ -84,6 +92,66 @@ async def test_interceptor_can_pass_on_a_wrapper(base):
 
     async with in_memory(server_interceptors=[wrapping]) as (_, _, stub):
         assert await stub.unary(b"x") == b"X"
+
+
+@pytest.mark.parametrize("base", [Forwarder, ForwardingStream])
+async def test_metadata_of_a_wrapper_does_not_replace_that_of_its_call(base):
+    seen = []
+
+    class Redacted(base):
+        @property
+        def metadata(self):
+            return {}
+
+    async def redacting(call, proceed):
+        await proceed(Redacted(call))
+        seen.append(call.metadata.get("user"))
+
+    async with in_memory(server_interceptors=[redacting]) as (server, _, stub):
+        listen(server, RecvRequest, mock.AsyncMock())
+        await stub.unary(b"x", metadata={"user": "ann"})
+    assert seen == ["ann"]
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+async def test_wrapping_subclass_has_the_size_of_what_it_receives(size):
+    seen = []
+
+    async def measuring(call, proceed):
+        wrapper = ForwardingStream(call)
+        await wrapper.recv_message()
+        seen.append(wrapper.message_size)
+        await call.send_message(b"")
+
+    async with in_memory(server_interceptors=[measuring]) as (_, _, stub):
+        await stub.unary(bytes(size))
+    assert seen == [size]
+
+
+@pytest.mark.parametrize(("method", "kind"), [("Unary", Cardinality.UNARY_UNARY), ("Sum", Cardinality.STREAM_UNARY)])
+async def test_headers_for_listeners_go_through_the_override_of_a_subclass(method, kind):
+    class Tagged(ServerStream):
+        def __init__(self, call):
+            self.__dict__ = call.__dict__
+
+        async def send_initial_metadata(self):
+            await super().send_initial_metadata(metadata={"tag": "mine"})
+
+    async def tagging(call, proceed):
+        await proceed(Tagged(call))
+
+    async with in_memory(server_interceptors=[tagging]) as (server, channel, _):
+        listen(server, RecvRequest, mock.AsyncMock())
+        async with channel.request(f"/test.Echo/{method}", kind, bytes, bytes) as stream:
+            await stream.send_message(b"1", end=True)
+            assert await stream.recv_message() == b"1"
+    assert stream.initial_metadata.get("tag") == "mine"
+
+
+async def test_subclass_that_wraps_a_mock_has_the_defaults():
+    async with ForwardingStream(mock.Mock()) as call:
+        call.initial_metadata = {"key": "value"}
+    assert (call.deadline, call.headers_sent, dict(call.initial_metadata)) == (None, False, {"key": "value"})
 
 
 class Fake(ServerStream):
