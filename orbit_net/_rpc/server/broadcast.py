@@ -42,11 +42,11 @@ def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max
         elif state.hooks.sees_messages:
             if (key := (id(state.context), state.reply_type)) not in copies:
                 copies[key] = state.snapshot(message, data)
-            state.offer(data, copies[key], compress)
+            state.offer(data, copies[key], compress, call)
         else:
             if compress and (name := state.compression) is not None:
                 if (data, name) not in compressed:
                     compressed[data, name] = compression.compress(data, name)
                 data = compressed[data, name]
-            state.offer(data, None, False)
+            state.offer(data, None, False, call)
     return refused

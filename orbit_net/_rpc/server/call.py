@@ -9,7 +9,6 @@ from __future__ import annotations
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from dataclasses import replace
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypeVar
 
 import anyio
@@ -67,6 +66,7 @@ if TYPE_CHECKING:
 
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
+_Value = TypeVar("_Value")
 
 _OK: Final = Status.OK  # hot path: faster than the lookup on the enum
 
@@ -106,6 +106,19 @@ def outside_stream_limit(call: ServerStream[Any, Any]) -> Iterator[None]:
         yield
     finally:
         exempt(-1)
+
+
+class _Cached(Generic[_Value]):
+    """A ``cached_property`` without the lock of Python 3.11, with which a mock of the class could not be copied."""
+
+    def __init__(self, compute: Callable[[Any], _Value]) -> None:
+        self._compute = compute
+
+    def __get__(self, call: object, owner: type | None = None) -> _Value:
+        if call is None:
+            return self  # type: ignore[return-value]
+        value = vars(call)[self._compute.__name__] = self._compute(call)
+        return value
 
 
 @set_module("orbit_net.server")
@@ -151,7 +164,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         if audience is not None:
             state.arrival = audience, stopwatch.now()
 
-    @cached_property
+    @_Cached
     def _call_state(self) -> CallState:
         """The state of a subclass that skips the constructor: that of the call it wraps, or else the defaults."""
         state = CallState()
@@ -165,7 +178,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
                     setattr(state, name, getattr(wrapped, name))
         return state
 
-    @cached_property
+    @_Cached
     def _stream(self) -> CallStream:
         """The HTTP/2 stream under grpclib's name for it, for programs that read it there."""
         return self._call_state.stream
@@ -579,7 +592,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         if not state.has_room(max_queued):
             return False
         data = state.encode(message)
-        state.offer(data, state.snapshot(message, data) if state.hooks.sees_messages else None, compress)
+        state.offer(data, state.snapshot(message, data) if state.hooks.sees_messages else None, compress, self)
         return True
 
     async def send_trailing_metadata(

@@ -216,7 +216,7 @@ class CallState:
 
     # --- sending ---
 
-    async def open_response(self, when: str, call: ServerStream[Any, Any] | None = None) -> None:
+    async def open_response(self, when: str, call: ServerStream[Any, Any]) -> None:
         """Send the headers before any message: a client may wait for them before it sends."""
         # Even if a request has already arrived, or a handler that sets its metadata late would fail only sometimes.
         if not (self.trailers_sent or self.stream.failure is not None):
@@ -226,7 +226,7 @@ class CallState:
             else:
                 self.send_headers()
 
-    async def _dispatch_headers(self, call: ServerStream[Any, Any] | None) -> None:
+    async def _dispatch_headers(self, call: ServerStream[Any, Any]) -> None:
         """Send the headers through the hooks, unless they were already sent."""
         # A hook may await, and another task of the handler may send its first message meanwhile.
         if self.headers_lock is None:
@@ -236,7 +236,7 @@ class CallState:
                 if self.call is None:  # closed without trailers, so the stream has failed
                     self.check_open()
                 else:
-                    await (self.call if call is None else call).send_initial_metadata()
+                    await call.send_initial_metadata()
 
     def send_headers(self) -> None:
         """Send the response headers, without running hooks."""
@@ -274,7 +274,7 @@ class CallState:
             self.senders = self.senders or ResponseSenders()
             self.senders.full = True
 
-    async def send_through_hooks(self, message: Any, compress: bool, call: ServerStream[Any, Any] | None) -> None:
+    async def send_through_hooks(self, message: Any, compress: bool, call: ServerStream[Any, Any]) -> None:
         """Pass a response through the hooks and queue it. Raises if the call has ended."""
         if self.hooks.sees_messages and not self.finished:
             if self.hooks.sees_metadata and not self.headers_sent:  # they see the headers before the message
@@ -311,23 +311,26 @@ class CallState:
         """Return a function that makes copies of ``message`` as it is now."""
         return snapshot(message, self.reply_type, data, self.context.codec)
 
-    def offer(self, data: bytes, copy: Callable[[], Any] | None, compress: bool) -> None:
+    def offer(self, data: bytes, copy: Callable[[], Any] | None, compress: bool, call: ServerStream[Any, Any]) -> None:
         """Send ``data`` after the earlier messages. A call with hooks sends ``copy()`` instead."""
         if copy is None and (self.senders is None or not self.senders.waiting):
             self.queue(data, compress)
             return
         self.senders = self.senders or ResponseSenders()
         context = copy_context() if self.variables is None else self.variables
-        self.senders.offer(Offer(partial(self._send_offer, data, copy, compress), len(data) + PREFIX_SIZE, context))
+        send = partial(self._send_offer, data, copy, compress, call)
+        self.senders.offer(Offer(send, len(data) + PREFIX_SIZE, context))
 
-    async def _send_offer(self, data: bytes, copy: Callable[[], Any] | None, compress: bool) -> None:
+    async def _send_offer(
+        self, data: bytes, copy: Callable[[], Any] | None, compress: bool, call: ServerStream[Any, Any]
+    ) -> None:
         if self.finished:
             return
         try:
             if copy is None:
                 self.queue(data, compress)
             else:
-                await self.send_through_hooks(copy(), compress, self.call)
+                await self.send_through_hooks(copy(), compress, call)
         except Exception as error:  # noqa: BLE001 - user code, with no caller to raise it to
             await self.finish_with_exception(error)
             if self.call is not None:

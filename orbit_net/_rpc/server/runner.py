@@ -206,7 +206,7 @@ async def run_handler(call: Call) -> None:
             state.metadata = metadata
     # After the interceptors and hooks, so that a call they reject gets a trailers-only response.
     if (state.client_streaming or state.server_streaming) and state.context.settings.response_headers == "at-once":
-        await state.open_response("the handler was called")
+        await state.open_response("the handler was called", call)
     if state.hooks.sees_messages:
         state.variables = copy_context()
     if state.context.chain is not None and _has_expired(call):
@@ -233,7 +233,7 @@ async def run_routed(call: Call) -> bool:
     state.client_streaming, state.server_streaming = handler.cardinality.value
     state.handler, state.request_type, state.reply_type = handler, handler.request_type, handler.reply_type
     if (state.client_streaming or state.server_streaming) and state.context.settings.response_headers == "at-once":
-        await state.open_response("the handler was called")
+        await state.open_response("the handler was called", call)
     if state.trailers_sent or call.cancelled:
         await state.stop_if_failed()
     await handler.func(call)

@@ -2,6 +2,7 @@
 
 import ast
 import re
+from copy import deepcopy
 from unittest import mock
 
 import pytest
@@ -10,7 +11,7 @@ from grpclib.events import RecvRequest, listen
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.server.call_state import CallState
-from orbit_net.server import ServerStream, current_call
+from orbit_net.server import ServerSettings, ServerStream, current_call
 from orbit_net.status import Status
 from support.echo import Echo
 from support.layout import ROOT, WRITTEN, tree_of
@@ -33,7 +34,7 @@ def test_every_field_of_a_call_is_declared():
         stores = [node for node in attributes(path) if isinstance(node.ctx, ast.Store)]
         return {node.attr for node in stores if ast.unparse(node.value) in owners}
 
-    assert assigned(OWNER, "self") == {"_call_state", "message_size", "trailing_metadata"}
+    assert assigned(OWNER, "self") == {"_call_state", "_compute", "message_size", "trailing_metadata"}
     assert assigned(OWNER, "state", "self._call_state") <= FIELDS
     assert assigned(OWNER.with_name("call_state.py"), "self") <= FIELDS
 
@@ -129,7 +130,8 @@ async def test_wrapping_subclass_has_the_size_of_what_it_receives(size):
 
 
 @pytest.mark.parametrize(("method", "kind"), [("Unary", Cardinality.UNARY_UNARY), ("Sum", Cardinality.STREAM_UNARY)])
-async def test_headers_for_listeners_go_through_the_override_of_a_subclass(method, kind):
+@pytest.mark.parametrize("when", ["first-request", "at-once"])
+async def test_headers_for_listeners_go_through_the_override_of_a_subclass(method, kind, when):
     class Tagged(ServerStream):
         def __init__(self, call):
             self.__dict__ = call.__dict__
@@ -140,7 +142,8 @@ async def test_headers_for_listeners_go_through_the_override_of_a_subclass(metho
     async def tagging(call, proceed):
         await proceed(Tagged(call))
 
-    async with in_memory(server_interceptors=[tagging]) as (server, channel, _):
+    settings = ServerSettings(response_headers=when)
+    async with in_memory(server_interceptors=[tagging], settings=settings) as (server, channel, _):
         listen(server, RecvRequest, mock.AsyncMock())
         async with channel.request(f"/test.Echo/{method}", kind, bytes, bytes) as stream:
             await stream.send_message(b"1", end=True)
@@ -178,8 +181,9 @@ def test_subclass_that_skips_the_constructor_has_the_defaults():
         mock.AsyncMock,
         lambda: mock.Mock(spec=ServerStream),
         lambda: mock.create_autospec(ServerStream, instance=True),
+        lambda: deepcopy(mock.create_autospec(ServerStream, instance=True)),
     ],
-    ids=["subclass", "mock", "spec", "autospec"],
+    ids=["subclass", "mock", "spec", "autospec", "copy"],
 )
 async def test_generator_handler_sends_to_a_test_double(make):
     async def replies(_):
