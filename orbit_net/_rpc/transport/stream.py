@@ -372,7 +372,7 @@ class Stream:
         """
         wire = self.connection.wire
         self.connection.writer.write_corked()
-        self.connection.writer.gather(self.id)
+        self.connection.writer.burst(self.id)
         # A server that has responded early reads no more, so a client's window would never reopen. On a server, the end
         # of the request does not affect the response.
         while not (self.failure or self.released or (self.ended and wire.client)) and wire.watch(self.id):

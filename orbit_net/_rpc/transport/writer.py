@@ -4,7 +4,7 @@ Normally a writer task writes the frames that were queued since its last write, 
 queues a frame writes *inline* instead, with one non-blocking system call. If the socket accepts only part of the data,
 the writer task sends the rest.
 
-Frames are written inline in two cases:
+Frames are written inline in three cases:
 
 - When the connection has at most two open streams. There is then little to batch, and writing inline saves waking the
   writer task. After each read from the socket, only the first write is inline. So if a handler answers one request with
@@ -12,12 +12,9 @@ Frames are written inline in two cases:
 - When half of the open streams have frames queued, and the writer task has not run yet. With 20 open streams, the peer
   can thus work on 10 of them while the others prepare their frames. This case needs at least 2 ready streams, and 32
   are always enough.
-
-A large message fills its stream's queue alone. If its sender then had to wait for the writer task, each message would
-cost a write and two passes of the event loop. Instead, the sender moves the message to the next batch, and continues
-(:meth:`Writer.gather`). That requires flow-control credit for the message, and free space in the socket for the batch.
-These bytes would have been written without a wait anyway, so a stalled stream accepts no more, and a control frame
-waits behind no more. Where the free space is unknown, senders wait for the task.
+- When a large message fills its stream's queue alone, and has flow-control credit and free space in the socket. Its
+  sender would otherwise wait two passes of the event loop for each message. Such messages are not held back to share a
+  write: a generator may block after it has yielded one, even until the peer has received it.
 """
 
 from __future__ import annotations
@@ -50,10 +47,10 @@ moment and we would wait for its whole answer, so that the two would never work 
 """
 _MAX_BATCH: Final = 1_048_576
 """Bytes of DATA in a batch that the socket has space for. A socket stream yields to the event loop after as many."""
-_GATHER_FROM: Final = 16_384
-"""Bytes from which messages are gathered. Smaller ones already share a write, since many fit in a stream's queue."""
-_GATHER_TIME: Final = 0.001
-"""Seconds for which a batch is gathered. A slower sender would save little, and delay its messages and other tasks."""
+_BURST_FROM: Final = 16_384
+"""Bytes from which a sender writes its own messages. Smaller ones share a write, since many fit in a stream's queue."""
+_BURST_TIME: Final = 0.001
+"""Seconds for which a sender does so without yielding. A slower one would save little, and delay other tasks."""
 
 
 class _Rest:
@@ -73,11 +70,10 @@ class Writer:
     """
 
     __slots__ = (
+        "_burst_until",
         "_corked",
         "_flushed",
         "_free_space",
-        "_gather_until",
-        "_gathered",
         "_idle",
         "_messages",
         "_on_drained",
@@ -125,11 +121,9 @@ class Writer:
         """Streams per part, from the task's wake-up until it runs. 0 otherwise, and once the socket is full."""
         self._messages = 0
         self._rests = 0
-        self._gathered: list[bytes | memoryview] = []
-        """The start of the next batch. The task is awake while there is any."""
-        self._gather_until: float | None = None
+        self._burst_until: float | None = None
         self._space: int | None = None
-        """Bytes that the next batch may still gather. None until the socket was queried."""
+        """Bytes that senders may still write before the task runs. None until the socket was queried."""
         self._send_now: Callable[[list[bytes | memoryview]], bool] | None = getattr(transport, "send_now", None)
 
     @property
@@ -172,7 +166,7 @@ class Writer:
             if 0 < self._part <= self._wire.outbox.ready_streams and send_now is not None:
                 pieces = self._take()
                 if pieces and not send_now(pieces):
-                    self._part = 0
+                    self._space = self._part = 0
             return
         # Only one inline write per read, so that a burst of messages is batched by the task.
         if self.heard and len(self._streams) <= _INLINE_STREAMS and send_now is not None and not self.stopping:
@@ -185,13 +179,14 @@ class Writer:
         idle.set()
 
     def on_queue_full(self, message_size: int) -> None:
-        """Record that a message has filled its stream's queue. A large one starts the time for :meth:`gather`."""
-        if self._gather_until is None and message_size >= _GATHER_FROM:
-            self._gather_until = stopwatch.now() + _GATHER_TIME
+        """Record that a message has filled its stream's queue. A large one starts the time for :meth:`burst`."""
+        if self._burst_until is None and message_size >= _BURST_FROM:
+            self._burst_until = stopwatch.now() + _BURST_TIME
 
-    def gather(self, stream_id: int) -> None:
-        """Move the queued frames to the next batch, if that empties a stream's queue and delays nothing."""
-        if self._gather_until is None or self._idle is not None or self.is_blocked:
+    def burst(self, stream_id: int) -> None:
+        """Write the queued frames inline, if that empties a stream's queue without a wait."""
+        send_now = self._send_now
+        if self._burst_until is None or send_now is None or self._idle is not None or self.is_blocked or self.stopping:
             return
         wire = self._wire
         stream = wire.streams.get(stream_id)
@@ -199,14 +194,14 @@ class Writer:
         # Streams that send at the same time share a write already.
         if stream is None or not size or stream.out_size != size:
             return
-        if size > min(stream.send_window, wire.outbox.window, SEND_BUDGET) or stopwatch.now() > self._gather_until:
+        if size > min(stream.send_window, wire.outbox.window, SEND_BUDGET) or stopwatch.now() > self._burst_until:
             return
         if self._space is None:
             self._space = min(self._free_space(), _MAX_BATCH)
         if size <= self._space:
             self._space -= size
-            self._gathered += wire.pieces_to_send()
-            self.handed = wire.state.next_stream_id  # their headers can no longer be discarded
+            if not send_now(self._take()):  # the task is awake, and sends the rest
+                self._space = self._part = 0
 
     def rest(self, resume: Callable[[], object]) -> None:
         """Make an idle :meth:`run` return. ``resume()`` is called when there is something to write again."""
@@ -219,7 +214,7 @@ class Writer:
     def stop(self) -> None:
         """Ignore further wake-ups: the connection has closed."""
         self._idle, self._part = None, 0
-        self._gathered.clear()
+        self._space = 0
 
     async def run(self) -> bool:
         """Write until the connection has finished. Errors of the byte stream propagate.
@@ -235,6 +230,7 @@ class Writer:
                 self.is_blocked = True
                 await transport.flush()  # type: ignore[attr-defined]
                 self.is_blocked = False
+            self._burst_until = self._space = None
             # One bounded batch at a time: load makes batches fuller, and a control frame waits for at most one.
             pieces = self._take()
             if pieces:
@@ -256,15 +252,11 @@ class Writer:
     def _take(self) -> list[bytes | memoryview]:
         """Take the next batch from the queue, and wake the senders that now have capacity."""
         wire = self._wire
-        if self._gathered:
-            pieces = self._gathered + wire.pieces_to_send()
-            self._gathered.clear()
-        elif wire.outbox.data_size > SEND_BUDGET and wire.outbox.ready_streams:
+        if wire.outbox.data_size > SEND_BUDGET and wire.outbox.ready_streams:
             space = min(self._free_space(), _MAX_BATCH)
             pieces = wire.pieces_to_send(max(space, SEND_BUDGET))
         else:
             pieces = wire.pieces_to_send()
-        self._gather_until = self._space = None
         if wire.outbox.drained:
             self._on_drained()
         if self._flushed is not None:

@@ -42,12 +42,22 @@ class Pipe(anyio.TypedAttributeProvider):
         self.inbox = []
         self.arrived = anyio.Event()
 
-    async def send(self, data):
+    def send_now(self, pieces):
+        data = b"".join(pieces)
         self.capacity -= len(data)
         if self.capacity < 0:
-            await anyio.sleep_forever()
+            return False
         self.peer.inbox.append(data)
         self.peer.arrived.set()
+        return True
+
+    async def flush(self):
+        if self.capacity < 0:
+            await anyio.sleep_forever()
+
+    async def send(self, data):
+        self.send_now([data])
+        await self.flush()
 
     async def receive(self, max_bytes=None):
         while not self.inbox:
@@ -107,15 +117,32 @@ async def count_writes(upload, size, number, **options):
         return sender.connection.writer.writes - before
 
 
-@pytest.mark.parametrize(("size", "number", "plain", "batched"), [(64 * KIB, 32, 32, 2), (3_000_000, 1, 12, 3)])
-async def test_large_messages_take_one_write_per_mebibyte_if_the_socket_has_space(upload, size, number, plain, batched):
-    assert await count_writes(upload, size, number, plain=True) == plain
-    assert await count_writes(upload, size, number) == batched
+async def test_large_message_takes_one_write_per_mebibyte_if_the_socket_has_space(upload):
+    assert await count_writes(upload, 3_000_000, 1, plain=True) == 12
+    assert await count_writes(upload, 3_000_000, 1) == 3
 
 
-async def test_messages_of_a_slow_sender_are_not_held_for_a_batch(upload, monkeypatch):
-    monkeypatch.setattr(writer.stopwatch, "now", itertools.count(step=0.002).__next__)
-    assert await count_writes(upload, 64 * KIB, 8) == 8
+async def test_messages_of_a_slow_sender_are_not_held_for_a_batch(upload):
+    """A generator may block after each message, so the message must be written before its sender continues."""
+    async with upload() as (sender, _, _):
+        pipe = sender.connection.attributes
+        for _ in range(8):
+            before = pipe.capacity
+            await send_all(sender, [bytes(64 * KIB)])
+            assert before - pipe.capacity > 64 * KIB
+
+
+@pytest.mark.parametrize(("step", "fewest", "most"), [(0, 15, 17), (0.002, 1, 2)])
+async def test_sender_yields_after_a_mebibyte_or_a_millisecond(upload, monkeypatch, step, fewest, most):
+    async def note_messages():
+        sent.append(sender.connection.counters.messages_sent)
+
+    sent = []
+    async with upload() as (sender, _, tasks):
+        monkeypatch.setattr(writer.stopwatch, "now", itertools.count(step=step).__next__)
+        tasks.start_soon(note_messages)
+        await send_all(sender, [bytes(64 * KIB)] * 32)
+    assert fewest <= sent[0] <= most
 
 
 @pytest.mark.parametrize("size", [20_000, 64 * KIB, 200_000, 400_000])
@@ -128,7 +155,8 @@ async def test_stalled_stream_accepts_as_many_messages_as_without_batches(upload
             await turns(100)
             assert 0 < sender.queued_bytes <= 64 * KIB + size + 5
             accepted.append(sender.connection.counters.messages_sent)
-    assert accepted[0] == accepted[1]
+    # If several messages fit in the queue, the order of tasks decides how full it is when the stream stalls.
+    assert abs(accepted[0] - accepted[1]) * size < 64 * KIB
 
 
 async def test_reset_follows_the_messages_that_have_left_the_queue(upload):
