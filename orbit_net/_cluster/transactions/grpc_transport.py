@@ -196,7 +196,7 @@ class GrpcTransactionMessageSender(Openable):
         policy = self._retry_policy(message)
         # Coordinators are addressed by node; they are not in the actor directory.
         where = await self._lookup.resolve_addressable(target) if node is None else node
-        stub = await self._stub(where, policy)
+        stub = await self._stub(where)
         request = TransactionMessageRequest(
             sender_node_id=str(self.node_id),
             target_actor_type=target.addressable_type,
@@ -206,7 +206,7 @@ class GrpcTransactionMessageSender(Openable):
             inline_reply=True,
             accepts_agreed=True,
         )
-        call = stub.send_transaction_message(request, timeout=_seconds(timeout))
+        call = stub.send_transaction_message(request, timeout=_seconds(timeout), retry=policy or False)
         # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
         # transaction of format 1, which has no log ID, is still being prepared.
         manual = not message.transaction_id.log_id and not isinstance(message, QueryStatus)
@@ -332,10 +332,10 @@ class GrpcTransactionMessageSender(Openable):
                 found[target] = Delivery(owner)
         return groups
 
-    async def _stub(self, node: NodeId, policy: RetryPolicy | None) -> TransactionServiceStub:
+    async def _stub(self, node: NodeId) -> TransactionServiceStub:
         # The pool's checkpoint keeps a caller that is already cancelled from sending.
         connection = await self.pool.get_connection(await self._lookup.resolve_node(node))
-        return TransactionServiceStub(connection, retry=policy or False)
+        return TransactionServiceStub(connection)
 
     async def _response(
         self,
@@ -373,7 +373,7 @@ class GrpcTransactionMessageSender(Openable):
     ) -> None:
         """Send a node its part of a message, and record each target's outcome in ``found``."""
         try:
-            stub = await self._stub(node, policy)
+            stub = await self._stub(node)
             request = BroadcastMessageRequest(
                 sender_node_id=str(self.node_id),
                 targets=[Target(*name_of(target)) for target in targets],
@@ -382,7 +382,7 @@ class GrpcTransactionMessageSender(Openable):
                 inline_reply=True,
                 accepts_agreed=True,
             )
-            call = stub.broadcast_transaction_message(request, timeout=_seconds(timeout))
+            call = stub.broadcast_transaction_message(request, timeout=_seconds(timeout), retry=policy or False)
             identity = message.transaction_id
             response = await self._response(call, request, None if identity.log_id else identity)
             deliveries = deliveries_of(response, targets, message)

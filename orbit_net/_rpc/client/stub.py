@@ -292,7 +292,7 @@ def _option(name: str, default: Any = None) -> DeprecatedMember:
             value = timeout_of(value)
         # A new dict, because a copy of the stub shares the old one. A subclass may assign before Stub.__init__().
         options: Any = {**vars(stub).get("_options", {}), name: value}
-        vars(stub)["_options"] = _given(name, options)
+        vars(stub)["_options"] = _merged(name, {}, options)
 
     return DeprecatedMember(read, write, use=f"with_options({name}=...)")
 
@@ -324,7 +324,7 @@ class Stub:
                 "channel", channel, "a Channel, or a connection of a pool: await pool.get_connection(target)"
             )
         self.channel = channel
-        self._options: dict[str, Any] = _given(f"{type(self).__name__}()", options) if options else {}
+        self._options: dict[str, Any] = _merged(f"{type(self).__name__}()", {}, options) if options else {}
         if "deadline" in self._options:
             remaining(self._options["deadline"])
         if "timeout" in self._options:
@@ -339,7 +339,9 @@ class Stub:
 
             await GreeterStub(channel).with_options(retry=False, wait_for_ready=True).say(Hello(name="Ada"))
         """
-        _check("with_options()", options)
+        for name in options:
+            if name not in _OPTIONS:
+                raise _unknown_option("with_options()", name)
         return type(self)(self.channel, **self._options | options)  # type: ignore[arg-type]
 
     def having(self, **options: Unpack[CallOptions]) -> Self:
@@ -354,7 +356,7 @@ class Stub:
         reply_type: type[Reply],
         options: CallOptions,
     ) -> ClientStream[Request, Reply]:
-        chosen = self._options | _given(path, options) if options else self._options
+        chosen = _merged(path, self._options, options) if options else self._options
         return self.channel.request(path, cardinality, request_type, reply_type, **chosen)
 
     def _unary_unary(
@@ -427,16 +429,19 @@ class Stub:
         return call if requests is None else BidiResponseStream(call, requests)
 
 
-def _given(where: str, options: CallOptions) -> dict[str, Any]:
-    """Validate the option names, and return the options that are not None."""
-    _check(where, options)
-    return {name: value for name, value in options.items() if value is not None}
+def _merged(where: str, defaults: dict[str, Any], options: CallOptions) -> dict[str, Any]:
+    """Validate the option names, and return a copy of ``defaults`` with the options that are not None."""
+    merged = defaults.copy()
+    for name, value in options.items():
+        if name not in _OPTIONS:
+            raise _unknown_option(where, name)
+        if value is not None:
+            merged[name] = value
+    return merged
 
 
-def _check(where: str, options: CallOptions) -> None:
-    if not options.keys() <= _OPTIONS:
-        unknown = next(name for name in options if name not in _OPTIONS)
-        raise TypeError(f"{where} has no option {unknown!r}; its options are {', '.join(CallOptions.__annotations__)}")
+def _unknown_option(where: str, name: str) -> TypeError:
+    return TypeError(f"{where} has no option {name!r}; its options are {', '.join(CallOptions.__annotations__)}")
 
 
 def check_requests(

@@ -199,6 +199,8 @@ class Subchannel:
     def capacity(self) -> int | None:
         """The server's limit on concurrent streams, summed over the usable connections; None without one."""
         usable = self._queue.connections
+        if len(usable) == 1:  # hot path: a pool reads this for each call
+            return usable[0].capacity
         return sum(map(_CAPACITY, usable)) if usable else None
 
     @property

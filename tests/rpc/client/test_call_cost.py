@@ -1,9 +1,11 @@
 """Cost of an RPC in Python function calls and writes, which do not depend on machine load."""
 
+import os
+
 import pytest
 from grpclib.const import Cardinality
 
-from orbit_net.client import Channel
+from orbit_net.client import Channel, ConnectionPool, TransportConfig
 from orbit_net.net import SocketStream
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
@@ -67,6 +69,31 @@ async def test_request_id_adds_few_function_calls_to_an_rpc():
         other = await functions(stub, metadata=lambda number: {"x-request-id": f"{number:08}"})
     print(same, other)
     assert other - same < 8
+
+
+@pytest.mark.slow
+@pytest.mark.cpython
+async def test_pool_and_call_options_add_few_function_calls_to_an_rpc():
+    """Only the client's modules count: the work below them depends on the clock."""
+    [method] = TransportConfig().service_config().methods
+
+    async def client_functions(channel, **options):
+        stub = EchoStub(channel)
+        await stub.unary(b"x", **options)
+        with recorded_calls() as codes:
+            for _ in range(ROUNDS):
+                await stub.unary(b"x", **options)
+        return sum(f"_rpc{os.sep}client" in code.co_filename for code in codes) / ROUNDS
+
+    async with Server([Echo()], codec=RawCodec()) as server, ConnectionPool(codec=RawCodec()) as pool:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=RawCodec()) as channel:
+            plain = await client_functions(channel)
+            with_options = await client_functions(channel, timeout=None, retry=method.retry)
+        pooled = await client_functions(await pool.get_connection(target))
+    print(plain, with_options, pooled)
+    assert with_options - plain < 2
+    assert pooled - plain < 39
 
 
 async def passing(call, proceed):

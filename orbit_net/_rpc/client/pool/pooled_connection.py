@@ -184,7 +184,7 @@ class PooledCall:
             ticket, self._ticket = self._ticket, None
             if left or self._starved:
                 endpoint.breaker.abandoned(ticket)
-            elif status in _UNANSWERED:
+            elif not ok and status in _UNANSWERED:  # hot path: hashing an enum is slow
                 endpoint.failed(ticket, now)
             else:
                 endpoint.breaker.succeeded(ticket)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import cache
 from typing import TYPE_CHECKING, Final, Protocol
 
 import anyio
@@ -183,6 +184,13 @@ class Delayed(Protocol):
         """Start the attempt. Called once, unless the call is removed first. Must not block."""
 
 
+@cache  # an import statement costs microseconds each time it runs
+def _policy_class() -> type[RetryPolicy]:
+    from orbit_net._rpc.client.config.retry_policy import RetryPolicy  # noqa: PLC0415 - lazy import
+
+    return RetryPolicy
+
+
 class ChannelRetries:
     """The retry state of one channel (gRFC A6 throttles per server name).
 
@@ -219,9 +227,7 @@ class ChannelRetries:
         """
         if isinstance(wanted, bool):
             return method if wanted else None
-        from orbit_net._rpc.client.config.retry_policy import RetryPolicy  # noqa: PLC0415 - rarely needed
-
-        if not isinstance(wanted, RetryPolicy):
+        if not isinstance(wanted, _policy_class()):
             raise invalid_argument("retry", wanted, "True, False, or a RetryPolicy")
         return wanted if self._enabled else None
 
