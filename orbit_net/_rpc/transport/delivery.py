@@ -23,6 +23,8 @@ if sys.platform == "linux":
     from fcntl import ioctl
     from termios import TIOCOUTQ
 
+_SIOCOUTQNSD: Final = 0x894B
+"""Linux's request for the bytes that a TCP socket has accepted but not yet sent."""
 _SO_NWRITE: Final = 0x1024
 _TCP_INFO: Final = struct.Struct("2xBB20xI")
 """From Linux's ``tcp_info``: consecutive retransmissions, unanswered probes, and segments in flight."""
@@ -103,6 +105,9 @@ def free_send_space(transport: ByteStream) -> int:
         raw, _, unsent = socket_state()
         with suppress(OSError, ValueError):  # it is closed, or a sandbox lacks these calls
             queued: int = struct.unpack("i", ioctl(raw.fileno(), TIOCOUTQ, bytes(4)))[0]
+            # With tcp_notsent_lowat, a socket that waits for the network accepts far less than its buffer holds.
+            if queued and raw.family != socket.AF_UNIX and any(ioctl(raw.fileno(), _SIOCOUTQNSD, bytes(4))):
+                return 0
             # socket(7): half of the reported size is for the kernel's bookkeeping.
             capacity: int = raw.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
             return 0 if unsent else max(capacity - queued, 0)

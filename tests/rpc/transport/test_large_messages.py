@@ -193,6 +193,21 @@ async def test_socket_has_no_free_send_space_when_it_is_full_or_closed():
         assert free_send_space(stream) == 0
 
 
+async def test_socket_has_no_free_send_space_at_its_limit_of_unsent_bytes():
+    if sys.platform != "linux":
+        pytest.skip("not applicable: only Linux reports the free space")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * KIB)
+        ours = socket.create_connection(listener.getsockname())
+        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, MIB)
+        ours.setsockopt(socket.IPPROTO_TCP, getattr(socket, "TCP_NOTSENT_LOWAT", 25), 64 * KIB)
+        async with SocketStream(ours) as stream:
+            with suppress(BlockingIOError):
+                while True:
+                    ours.send(bytes(16 * KIB))
+            assert free_send_space(stream) == 0
+
+
 def test_tls_copies_only_the_chunks_that_contain_a_frame_header():
     pieces = [b"123456789", Random(1).randbytes(256 * KIB)] * 4
     chunks = list(_chunks(pieces))
