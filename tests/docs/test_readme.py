@@ -5,12 +5,15 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from pure.command import check_environment
 from pure.hello import run_hello
 
 from support.etcd_server import free_ports
@@ -80,6 +83,44 @@ def test_readme_first_commands_run_as_typed_on_debians_python(tmp_path, monkeypa
     commands = README.partition("```sh\n")[2].partition("\nmake ")[0]
     assert "transports.py" in commands
     run(["sh", "-ec", commands], project)
+
+
+def output_of_script(script, folder):
+    """Run a shell script that must succeed, and leave none of its background processes behind."""
+    with (folder / "output").open("w") as output:
+        shell = subprocess.Popen(["sh", "-ec", script], cwd=folder, stdout=output, start_new_session=True)
+    try:
+        assert shell.wait(timeout=HANG) == 0
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+        shell.wait()
+    return (folder / "output").read_text("utf-8")
+
+
+@pytest.mark.slow
+def test_page_of_the_four_transports_runs_as_typed_from_a_pure_install(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    monkeypatch.setenv("PATH", str(PROGRAMS), prepend=os.pathsep)
+    monkeypatch.setenv("PIP_CONSTRAINT", (ROOT / "constraints.txt").as_uri())
+    assert "(docs/transports.md)" in README.partition("\n## ")[0]
+    page = (ROOT / "docs" / "transports.md").read_text("utf-8")
+    install, generate, call = re.findall(r"^```sh\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    [printed] = re.findall(r"^```text\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
+    project = copy_of_project(tmp_path / "project")
+    run(["sh", "-ec", install.replace("/path/to/orbit_net", str(project))], tmp_path)
+    check_environment(tmp_path / "venv")
+    monkeypatch.setenv("PATH", str(tmp_path / "venv" / "bin"), prepend=os.pathsep)
+
+    ports = dict(zip(("50051", "50052"), free_ports(2), strict=True))
+    page = re.sub("|".join(ports), lambda found: str(ports[found[0]]), page)
+    (tmp_path / "protos").mkdir()
+    for name, text in re.findall(r"^```\w+\n(?:#|//) (\S+)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+        (tmp_path / name).write_text(text, "utf-8")
+    output_of_script(generate, tmp_path)
+    assert output_of_script(call, tmp_path) == printed
+    assert output_of_script(call.replace("trio", "asyncio"), tmp_path) == printed.replace("70", "40")
+    assert output_of_script("python on_trio.py; python on_asyncio.py", tmp_path) == ""
 
 
 @pytest.mark.slow
