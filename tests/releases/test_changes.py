@@ -47,6 +47,12 @@ def entries(version):
     return changelog_entries(version, "Changed")
 
 
+@pytest.mark.parametrize(("version", "commit"), COMMITS.items())
+def test_changelog_names_the_commit_of_each_release(version, commit):
+    section = (ROOT / "CHANGELOG.md").read_text("utf-8").partition(f"\n## [{version}]")[2].partition("\n#")[0]
+    assert f"Commit `{commit}`" in section
+
+
 @pytest.mark.parametrize("version", PREVIOUS)
 def test_every_change_has_a_program(version):
     starts = tuple(start for program in PROGRAMS for named, start in claims(program) if named == version)
