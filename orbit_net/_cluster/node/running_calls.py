@@ -143,7 +143,8 @@ def _is_stream(call: ServerStream[Any, Any]) -> bool:
 
 def _ends_with_server(call: ServerStream[Any, Any]) -> bool:
     state = call._call_state
-    return state.watches_drain or (state.polls_drain and _is_stream(call))
+    # A unary handler may check once before it starts its work. One that checks again is a long poll.
+    return state.watches_drain or state.drain_polls > (0 if _is_stream(call) else 1)
 
 
 def _is_finite(call: ServerStream[Any, Any]) -> bool:

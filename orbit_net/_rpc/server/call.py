@@ -271,7 +271,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     def draining(self) -> bool:
         """Whether the server is shutting down gracefully."""
         state = self._call_state
-        state.polls_drain = True
+        state.drain_polls += 1
         return state.context.drain.started
 
     def on_drain(self, notify: Callable[[], None]) -> None:

@@ -96,8 +96,8 @@ class CallState:
     """The handler's context, for the hooks of offered messages."""
     watches_drain: bool = False
     """Whether ``on_drain`` was called."""
-    polls_drain: bool = False
-    """Whether ``draining`` was read."""
+    drain_polls: int = 0
+    """How often ``draining`` was read."""
 
     # --- the request ---
 

@@ -153,7 +153,21 @@ async def test_call_that_was_not_waited_for_gives_an_endless_one_no_second_grace
         assert desk.started == 2
 
 
-async def test_stream_that_polls_for_the_drain_does_not_delay_it(running):
+async def test_unary_handler_that_checks_for_the_drain_once_keeps_its_actors(running):
+    class CheckingDesk(Desk):
+        async def _handle(self, stream):
+            assert not stream.draining
+            await super()._handle(stream)
+
+    desk = CheckingDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 3, actor=Saving)
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"]
+
+
+@pytest.mark.parametrize("method", METHODS)
+async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
     class PollingDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
@@ -162,7 +176,7 @@ async def test_stream_that_polls_for_the_drain_does_not_delay_it(running):
 
     desk = PollingDesk()
     async with running("a", "static", services=[desk]) as cluster:
-        await start_call(cluster, desk, "Stream", "done", actor=Saving)
+        await start_call(cluster, desk, method, "done", actor=Saving)
         with anyio.fail_after(4):
             await cluster["a"].drain()
         assert desk.results == ["done"]
