@@ -240,7 +240,8 @@ class GrpcTransactionMessageSender(Openable):
 
         Each node receives only its own actors' operations. Failures are reported per target in the result, whose
         ``raise_for_failures()`` raises them. If no target is reached, a warning is logged, at most once a minute. If
-        the caller is cancelled, each message may or may not have arrived.
+        the caller is cancelled, each message may or may not have arrived. The same holds if a request times out: one
+        slow actor then fails all targets of its request, although the others may have received the message.
 
         Args:
             targets: The actors.

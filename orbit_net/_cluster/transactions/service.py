@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
@@ -16,6 +17,7 @@ from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import Method, check_awaitable, implements
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
 from orbit_net._cluster.transactions.authorization import TransactionGate, checked, targets_of
@@ -86,6 +88,8 @@ _TIMEOUT: Final = 5.0
 """Timeout, in seconds, for a reply that is sent to the coordinator as a separate message."""
 _CONCURRENT_TARGETS: Final = 64
 """Maximum targets of one broadcast that are served concurrently. The peer controls their total number."""
+_INTERRUPTED_TARGETS: Final = 10 * MOST_TARGETS
+"""Maximum targets that are remembered as interrupted: those of ten full requests, in about 1 MB."""
 
 _PARTICIPANTS = (
     Method("find", ("reference",), is_required=False),
@@ -143,6 +147,8 @@ class TransactionService(TransactionServiceBase):
 
         self._exchange = ExchangeService(self)
         self._unreached = KeyedLogRateLimiter()
+        self._interrupted: BoundedDict[int, float] = BoundedDict(_INTERRUPTED_TARGETS)
+        """By the hash of a target's name: when a broadcast ended while it waited for that target."""
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handlers of this service and of the batching exchange stream."""
@@ -175,11 +181,21 @@ class TransactionService(TransactionServiceBase):
         answers: dict[tuple[str, str], Any] = dict.fromkeys(names)  # deliver once to a target that is listed twice
         targets = targets_of(answers)
         queue = deque(zip(answers, targets, for_each(message, targets), strict=True))
+        interrupted = self._interrupted
+        if interrupted and len(queue) > _CONCURRENT_TARGETS:
+            # Hung participants go last. Otherwise they would fill all places in every retry, and starve the others.
+            queue = deque(sorted(queue, key=lambda row: interrupted.get(hash(row[0]), -inf)))
 
         async def deliver() -> None:
             while queue:
                 name, target, own = queue.popleft()
-                answers[name] = await self._deliver(target, own, sender, request)
+                try:
+                    answers[name] = await self._deliver(target, own, sender, request)
+                except anyio.get_cancelled_exc_class():
+                    interrupted[hash(name)] = anyio.current_time()
+                    raise
+                if interrupted:
+                    interrupted.pop(hash(name), None)
 
         await drain(deliver, queue, _CONCURRENT_TARGETS)
         results = [answers[name] for name in names]
