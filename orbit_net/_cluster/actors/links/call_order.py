@@ -140,6 +140,12 @@ ways:
   invocation or a failed periodic check. If the gateway then returns no result for 0.2 s, while another gateway does
   respond, the client marks its invocations there as overdue.
 
+The caller does not detect the failure if the host freezes during its drain, or if a forwarding node's stream to the
+frozen host is full. In the second case, the forwarding node rejects an invocation. The caller retries it only after
+waiting for responses to the earlier ones (rule 3), which the frozen host never sends. Later invocations wait behind
+that retry, for up to ``connect_timeout`` from the rejection. That adds a delay only if it outlasts the host's lease,
+because the actor gets no new host until then.
+
 A killed node causes a different problem: long backoffs can delay the invocations of its actors. Connections to that
 node are refused, but the directory names it as an actor's host until its lease ends. Meanwhile the caller retries each
 invocation with a growing backoff.

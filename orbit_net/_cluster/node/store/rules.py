@@ -2,6 +2,9 @@
 
 If the store keeps failing on one node while it works on a peer, the affected node hands its durable actors to its
 peers.
+
+A node hands over nothing if only its writes fail. It cannot know whether its peers can still write: an idle peer makes
+no test writes, and so reports a healthy store either way. Moving the actors to that peer might not help.
 """
 
 from __future__ import annotations

@@ -1,6 +1,14 @@
 """Finds and reports actor types that have state or reminders in the store, and that no node hosts.
 
 The usual cause is a renamed class: its actors start empty under the new name, and the old reminders never fire.
+
+A node looks for such types 5 s after it has joined, whenever the hosted types change, and every hour. While it shows
+the warning, it looks every minute. Each search costs about one read per type, plus reading the tombstones of the types
+that no node hosts.
+
+The lack of a host might be temporary, as during a restart. So before it warns, a node waits up to two minutes for the
+type's hosts to restart, or for the nodes in ``[peers]`` to start. With etcd and no ``[peers]``, the node cannot know
+which nodes to expect, so it always waits for two minutes after its own start.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""Limits how many reminders a node runs concurrently, and queues the due reminders that must wait. No I/O."""
+"""Limits how many reminders a node runs concurrently, and queues the due reminders that must wait. No I/O.
+
+A large batch of due reminders should not delay other reminders. So the limits apply to groups called *cohorts*:
+
+- The reminders of one actor type that became due in the same second form a cohort.
+- Each type has one more cohort for the reminders that are already ``_RECENT`` overdue when the node reads them.
+
+A running reminder counts as *starting* at first, and as *slow* after that (:class:`Budget`). It stays starting for
+longer while it waits for the CPU or for the directory. A slow reminder uses one unit of ``_CAPACITY`` if its actor is
+on this node, and ``_LINK_COST`` units otherwise.
+
+Even when its type is at its limit, a cohort with no running reminder may start one, so that every cohort makes
+progress. This exception ends when seven eighths of the capacity are in use.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Finds the actors with due reminders in the store's index, and invokes them."""
+"""Finds the actors with due reminders in the store's index, and invokes them.
+
+When more than ``_POLL_PAGES`` pages are due, each poll reads only the reminders that became due since the previous
+poll. A *sweep* rereads the older ones, at about 1,000 a second. In two cases, a reminder's due time is too old for the
+polls, so the reminder waits for that sweep:
+
+- The reminder was already more than ``_OVERLAP`` overdue when it was saved.
+- An earlier attempt to invoke its actor has failed, and the polls have since moved past its due time.
+"""
 
 from __future__ import annotations
 

@@ -33,6 +33,14 @@ record ``#sweep``. One node then sweeps for the whole cluster, and another can c
 
 ``after`` is the position that the sweep has reached, and is empty once the sweep has finished. ``#sweep`` is only a
 hint: if two nodes sweep concurrently, they merely repeat each other's reads.
+
+A small store is swept at every hourly check. In a large one, these waits follow a deletion in the worst case. Their sum
+is the bound that docs/reference/durable-actors.md promises:
+
+- 24 hours until the receipts expire, by the clock of the node that sweeps;
+- the rest of a running sweep, which may have passed the actor's record just before the receipts expired;
+- 12 hours until the next sweep is due, and one hour until a node checks;
+- the time that this next sweep takes to reach the record.
 """
 
 from __future__ import annotations

@@ -1,6 +1,33 @@
 """The stored form of an actor: one JSON document with its state, reminders and receipts. No I/O.
 
-docs/reference/durable-actors.md describes the format. All times are milliseconds since the epoch.
+docs/reference/durable-actors.md has an example. All times are milliseconds since the epoch, and empty sections are left
+out. The fields are:
+
+- ``state``: The actor's state. It is null if the state was deleted or never changed.
+- ``tags`` (optional): The tags of the state, which record what JSON does not show. See encoding/tags.py.
+- ``reminders``: The reminders, by name. Each has these fields, among others:
+
+  - ``retry``: The time of the reminder's next attempt, if that time differs from ``due``.
+  - ``since`` (optional): The time at which the reminder's next attempt was scheduled.
+  - ``tags`` of a reminder (optional): The tags of the reminder's arguments.
+  - ``error`` (optional): The reminder's last failure.
+
+- ``keys``: The table of receipts by idempotency key. Each receipt has a time, a digest of the call, the result as JSON
+  text, and an error.
+- ``notes`` (optional): In ``keys``, further digests of each call, in the same order as the receipts.
+- ``slots``: The table of receipts for automatic retries, with one receipt per concurrent caller. These receipts have
+  the call's sequence number in place of a digest. The table keeps up to 256 receipts, for two minutes.
+- ``retries``: The table of calls that were saved in a retry. If the first attempt of such a call arrives late, the
+  actor finds the call here and rejects that attempt. The table keeps up to 256 calls, for 24 hours.
+- ``forgotten``: In each of ``keys``, ``slots`` and ``retries``, the time of the newest receipt that the table has
+  dropped.
+- ``recent`` (optional): A substitute for ``forgotten``, which is used while a wrong clock has left ``forgotten`` in the
+  future.
+- ``-``: A dummy entry that a sweep leaves in ``slots`` or ``retries``. Without an entry, the table would be left out of
+  the record, and its ``forgotten`` would be lost.
+- ``deleted`` (optional): The time up to which receipts belong to deleted state.
+- ``leads`` (optional): For each caller, how far its clock was ahead of the node's. Up to 256 callers have an entry of
+  their own, and all further callers share one entry.
 """
 
 from __future__ import annotations
