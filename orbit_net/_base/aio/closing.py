@@ -6,10 +6,12 @@ for the close. To avoid this deadlock, the close runs in a task of its own, and 
 not wait for the close to finish.
 
 A harder case is a handler that starts another task, a *descendant*, which then calls close. If the handler awaits the
-descendant, as with ``asyncio.gather``, the deadlock is back. If it does not, the descendant can safely wait for the
+descendant, as with ``asyncio.gather``, each waits for the other. If it does not, the descendant can safely wait for the
 close. The library can see which handler has started a task, but not whether the handler awaits it.
 
-So a descendant waits for the close, as an unrelated task would. If that causes a deadlock, a time limit ends it:
+So a descendant waits for the close, as an unrelated task would. Closing a server cancels its handlers, which normally
+ends that wait immediately. A deadlock remains if the work is not cancelled, as in a drain, or is shielded. A time limit
+then ends it:
 
 - Draining a server or an ``OrbitNode`` has its own timeout, and so does any close with a grace period. The deadlock
   ends at that timeout.

@@ -53,8 +53,8 @@ program left the call before the server had finished its response.
 For example, a program leaves its ``async for`` with ``break``, and the server sends a further reply 50 ms later. The
 exit discards that reply, waits 0.1 s more in case the status follows, and then cancels the call.
 
-Programs rely on these rules and their timers, so they must not change. ``docs/internals/architecture.md`` lists all the
-ways in which a call can end, on both the client and the server.
+Programs rely on these rules and their timers, so they must not change. ``docs/reference/client.md`` lists all the ways
+in which a call can end.
 """
 
 from __future__ import annotations

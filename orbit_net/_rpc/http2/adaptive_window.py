@@ -65,6 +65,9 @@ each connection has two limits:
 - A raised initial window is lowered again if too much data stays unread. Suppose that it was raised from 256 KiB to
   1 MiB. Each stopped reader can now hold an extra 768 KiB, its *surplus*. Once the surplus of all streams exceeds 8 MiB
   (``_MAX_SURPLUS``), the initial window returns to 256 KiB.
+
+A raised initial window thus costs at most 40 MiB: those 8 MiB, and two connection windows of up to 16 MiB. Both limits
+together allow 104 MiB.
 """
 
 from __future__ import annotations

@@ -3,6 +3,16 @@
 Ordinary WINDOW_UPDATE frames can be rare: flow control returns credit in large amounts, and grants all the credit for a
 large message in advance. So without progress updates, a sender on a slow link or with a slow reader could receive
 nothing for minutes, and its timeouts would end the transfer.
+
+A client sends progress updates for arriving data only if the server requests them. An orbit_net server requests them by
+sending the custom HTTP/2 setting 0xF0B7.
+
+Sending a progress update to a server that has not requested it could destroy a response. For example, a grpcio server
+that is shutting down closes its socket while the end of the last response is still in the kernel's send buffer. Any
+frame from the client then resets the TCP connection, and the rest of the response is lost.
+
+Other frames can cause the same reset. So after such a server has sent GOAWAY, the client sends as little as possible.
+It stops the PINGs that measure the link's bandwidth, and returns flow-control credit only when the server has run out.
 """
 
 from __future__ import annotations

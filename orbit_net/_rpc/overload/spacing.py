@@ -22,6 +22,8 @@ method waits while the calendar is full for more than 30 ms ahead. The calls thu
 resume at intervals. If the application makes every pass long, 30 ms per pass would be too little. The calendar then
 holds the usual share of queued work (:func:`~orbit_net._rpc.burst.share_beside`).
 
+Spacing starts once two calls of a method have computed after an await.
+
 An example
 ----------
 

@@ -45,6 +45,16 @@ time for queued work:
 
 Work that gets two thirds of the time takes 1.5 times as long. The two shares multiply, so queued work takes at most
 about 2.25 times as long as without this queue.
+
+The order of waiting calls
+--------------------------
+
+The queue needs both orders, by age and by turns. With age alone, a client that sends a large batch would starve the
+other clients. With turns alone, a burst on one of ten busy connections would get only a tenth of the time.
+
+With hundreds of busy connections, even the wait for a first turn is long. So a small request (up to 4 KiB) gets
+priority if its connection had nothing waiting. That priority applies in half of the rounds in which connections take
+turns.
 """
 
 from __future__ import annotations

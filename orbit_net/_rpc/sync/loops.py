@@ -11,6 +11,14 @@ may be:
 - a finalizer, which runs in whichever thread the garbage collector interrupts.
 
 The servers of the grpcio adapter have a further loop of their own, except under gevent or eventlet.
+
+A finalizer in the event loop's thread still delays all other calls. It can also deadlock, if it needs a lock that
+another thread holds during a blocking call. So the library keeps most finalizers out of that thread: when a garbage
+collection is nearly due, a calling thread runs the collection itself.
+
+A finalizer can also run in the middle of an import. If it makes a blocking call, the import cannot finish until that
+call returns. An event loop that needed the same module would then deadlock. So the background event loops import no
+module during an ordinary call.
 """
 
 from __future__ import annotations

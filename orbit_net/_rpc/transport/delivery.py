@@ -3,6 +3,17 @@
 For a TCP socket, Linux and macOS report how many bytes the peer has acknowledged. On other systems, and for a Unix
 socket, bytes count as delivered once the socket has accepted them. For a custom byte stream, no progress can be
 observed.
+
+TCP acknowledgements without a backlog do not count as progress, because the host of a hung process still acknowledges a
+small write, such as a PING.
+
+The kernel has a timer for dead peers too, the socket option TCP_USER_TIMEOUT. When keepalive is enabled, that option is
+set to the keepalive timeout (gRFC A18). In three situations, that option could make Linux close the connection to a
+live peer. So the option is turned off for as long as one of these situations lasts:
+
+- The connection is idle. With the option, one lost TCP keepalive probe would close the connection.
+- Data is held up in the TCP send queue, but the queue is advancing.
+- The peer's TCP window is closed, because the peer is not reading.
 """
 
 from __future__ import annotations

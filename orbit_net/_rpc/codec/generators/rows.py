@@ -35,7 +35,31 @@ A list has 1,000 rows, and row 501 has a field that the class does not know.
 If every row had an unknown field, each call of the loop would be wasted. So after a call that decodes fewer than 4
 rows, the general decoder reads about 32 rows before it calls the loop again.
 
-:mod:`.row_fields` writes the code for the fields of a row. ``docs/internals/decisions.md`` says which lists get a loop.
+:mod:`.row_fields` writes the code for the fields of a row.
+
+Which lists get a loop
+----------------------
+
+Compiling a row loop takes about 8 ms. So the codec compiles one only after it has decoded 256 KiB of messages that
+contain the list. Some lists never get a row loop, chiefly these:
+
+- The list's field number is above 15.
+- The class of the rows has 32 or more fields.
+- The class of the rows has hooks that run the program's own code, such as a custom ``__setattr__`` or a ``__del__``.
+
+In a list that has a loop, a row of 1 KiB or more is a miss.
+
+Which messages are counted
+--------------------------
+
+Counting memory and work takes time, so a decoder does not count in every message:
+
+- A message of up to 32 KiB is normally not counted.
+- A larger one within an RPC is always counted, because the count also determines the pauses between slices.
+- A larger one outside an RPC is counted only if a message of that class and size could exceed the limit.
+
+A program can set the codec's option ``max_elements``, to limit a message's number of fields instead of its memory. The
+row loop does not count fields. So with this option, RPC messages above 32 KiB use only the general decoder.
 """
 
 from __future__ import annotations

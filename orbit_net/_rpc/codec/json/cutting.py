@@ -9,6 +9,10 @@ own, at its original path, so that the library applies its usual rules and its l
     {"page": {"rows": [c]}}                   gives the last
 
 For input with several faults, the error may name another one than a conversion in one step does.
+
+These parts are one piece: content below 16 levels of arrays and objects, an ``Any``, an unknown field, a field or oneof
+that is given twice, betterproto's ``Struct`` or its map value with an empty key, and in betterproto 1 each element of a
+list.
 """
 
 from __future__ import annotations

@@ -6,6 +6,14 @@ packed fields. Any other long field is one piece.
 
 This code rejects nothing, because the parsers differ in the damage that they tolerate. If it cannot find the end of a
 field, the parser gets the rest of that message as one piece, and usually fails at its start.
+
+A piece normally has 4 KiB. These parts are one piece, however long they are:
+
+- for all parsers, content that is nested 96 or more levels deep;
+- for google.protobuf, a group that the schema declares, or an item of a MessageSet;
+- for protobuf-py, a group, or a map entry other than a key followed by a message;
+- for betterproto and betterproto2, a field with a padded tag, or one that becomes a plain Python value, such as a
+  wrapper type.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@ If the application grows, the ceiling falls, but it stays a little above what th
 requests' own growth can take them over it.
 
 A handler that has dropped a message may have kept a part, such as its ``bytes`` field. That cannot be seen. Dropped
-messages therefore count only as far as the process grew, for no other known reason, while their total grew.
+messages therefore count only as far as the process grew, for no other known reason, while their total grew. That growth
+counts for their calls while they are open, up to the size of each call's last request.
 """
 
 from __future__ import annotations

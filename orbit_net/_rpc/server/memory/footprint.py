@@ -3,7 +3,8 @@
 Its encoded size says little: 32 kB take 32 kB as one ``bytes`` field, and megabytes as empty rows.
 
 An estimate that is too high ends healthy calls. So it covers only what the message alone keeps alive: a custom codec's
-result may refer to a table of the application, or to one buffer from each of its rows.
+result may refer to a table of the application, or to one buffer from each of its rows. So on CPython, a measurement
+skips objects with several references.
 """
 
 from __future__ import annotations

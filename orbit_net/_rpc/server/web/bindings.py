@@ -1,4 +1,16 @@
-"""Parses and checks ``google.api.http`` annotations (google/api/http.proto)."""
+"""Parses and checks ``google.api.http`` annotations (google/api/http.proto).
+
+A route that ends in ``**/*`` normally loses to the route that ends at ``**``. There is one exception, for APIs like
+Firestore's, whose paths alternate between a collection and a document. Suppose that an API has these methods:
+
+- ``List`` lists a collection, and has the two routes ``docs/*`` and ``docs/*/**/*``.
+- ``Get`` reads a document, and has the route ``docs/*/**``.
+
+Without the exception, ``docs/*/**`` would always win over ``docs/*/**/*``, and a request to list a nested collection
+would reach ``Get``. So the server lets the two methods alternate instead, by the number of segments after ``docs/``. An
+odd number names a collection, and reaches ``List``. An even number names a document, and reaches ``Get``. So
+``docs/users`` and ``docs/users/ada/books`` reach ``List``, and ``docs/users/ada`` reaches ``Get``.
+"""
 
 from __future__ import annotations
 

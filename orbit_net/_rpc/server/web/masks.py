@@ -1,4 +1,15 @@
-"""The field masks of REST calls: those in a query, and the update mask that a PATCH implies (AIP-134)."""
+"""The field masks of REST calls: those in a query, and the update mask that a PATCH implies (AIP-134).
+
+On a PATCH route with ``body: "*"``, the implied mask is relative to the resource in the request. The server finds the
+resource as follows:
+
+1. If the URL's path sets something inside exactly one message field, as ``{book.name}`` does, that field is the
+   resource.
+2. If the path sets nothing inside a message field, the server finds the resource by elimination. It rules out masks,
+   the fields that the path sets, and ``allow_missing``, ``etag``, ``request_id`` and ``validate_only``. If just one
+   field of the request remains, and it is a message, that field is the resource.
+3. In any other case, the mask's paths are relative to the request message.
+"""
 
 from __future__ import annotations
 
