@@ -23,7 +23,7 @@ DOCS = Path(__file__).parents[3] / "docs"
 PAGE = (DOCS / "grpc" / "web.md").read_text("utf-8")
 FASTAPI, DJANGO = re.findall(r"^```py\n# app\.py\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
 STARLETTE = FASTAPI.replace("from fastapi import FastAPI", "from starlette.applications import Starlette as FastAPI")
-ALONE = "from greeter import *\nfrom orbit_net.server import AsgiApplication\napp = AsgiApplication([Greeter()])"
+ALONE = "from server import *\nfrom orbit_net.server import AsgiApplication\napp = AsgiApplication([Greeter()])"
 DJANGO_SETTINGS = "from django.conf import settings\nsettings.configure()\n"
 
 SERVICE = """
@@ -60,7 +60,7 @@ HYPERCORN = "hypercorn app:app --bind fd://{} --workers 0 --log-level warning"
 @pytest.fixture
 def folder(tmp_path):
     shutil.copytree(DOCS / "examples" / "greeter" / "generated", tmp_path / "generated")
-    (tmp_path / "greeter.py").write_text(SERVICE, "utf-8")
+    (tmp_path / "server.py").write_text(SERVICE, "utf-8")
     return tmp_path
 
 
@@ -115,7 +115,7 @@ def test_calls_are_served_and_a_disconnect_cancels_its_handler(program, command,
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_documented_curl_commands_print_their_documented_output(folder):
     (folder / "large").write_bytes(b" " * 5_000_000)
-    serve = ["orbit_net.cli", "serve", "greeter:Greeter", "--web", "--listen", "127.0.0.1:0"]
+    serve = ["orbit_net.cli", "serve", "server:Greeter", "--web", "--listen", "127.0.0.1:0"]
     with running(folder, serve) as process:
         address = process.stderr.readline().split()[-1]
 
