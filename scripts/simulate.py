@@ -1,4 +1,4 @@
-"""Run a simulation (docs/internals/simulation.md): ``python scripts/simulate.py raft|tx|actors [--help]``."""
+"""Run a simulation (docs/internals/testing.md): ``python scripts/simulate.py raft|tx|actors [--help]``."""
 
 import sys
 from importlib import import_module

@@ -21,6 +21,8 @@ RUN = "anyio.run(main)"
 TRIO = 'anyio.run(main, backend="trio")'
 
 PAGES = sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "api")
+GUARANTEES = DOCS.parent / "tests" / "GUARANTEES.md"
+SCENARIOS = DOCS.parent / "scripts" / "chaos" / "README.md"
 PROGRAM = re.compile(r"^```python\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.DOTALL | re.MULTILINE)
 """A program, and what it prints where the page says so below it; nothing where it does not."""
 
@@ -93,7 +95,7 @@ def test_relative_links_in_the_docs_point_to_existing_files():
     """``make docs`` also checks the anchors."""
     broken = [
         (page.name, target)
-        for page in [*DOCS.parent.glob("*.md"), *PAGES]
+        for page in [*DOCS.parent.glob("*.md"), *PAGES, GUARANTEES, SCENARIOS]
         for target in re.findall(r"\]\(([^)#]+)[)#]", page.read_text("utf-8"))
         if "://" not in target and not (page.parent / target).exists()
     ]
@@ -107,6 +109,6 @@ def test_programs_import_no_private_module():
 
 def test_tests_named_in_the_docs_exist():
     tests = "\n".join(path.read_text("utf-8") for path in (DOCS.parent / "tests").rglob("test_*.py"))
-    named = {name for page in PAGES for name in re.findall(r"`(test_\w+)`", page.read_text("utf-8"))}
+    named = {name for page in [*PAGES, GUARANTEES] for name in re.findall(r"`(test_\w+)`", page.read_text("utf-8"))}
     assert named
     assert sorted(name for name in named if f"def {name}(" not in tests) == []
