@@ -23,6 +23,7 @@ from .sections import SECTIONS
 ROOT = Path(__file__).resolve().parents[2]
 DATA = Path("docs/bench/samples.json")
 PLOT = Path("docs/bench/overload.svg")
+DETAILS = Path("docs/bench/details.md")
 PAGE = Path("docs/reference/benchmarks.md")
 
 _log = partial(print, file=sys.stderr, flush=True)
@@ -59,6 +60,7 @@ def main(arguments: Sequence[str] | None = None, root: Path = ROOT) -> int:
     if writes:
         readme = root / "README.md"
         (root / PAGE).write_text(page.benchmarks(data), "utf-8")
+        (root / DETAILS).write_text(page.details(data), "utf-8")
         (root / PLOT).write_text(plot.goodput(data["sections"].get("overload", {})), "utf-8")
         readme.write_text(page.readme(data, readme.read_text("utf-8")), "utf-8")
     for name in failed:

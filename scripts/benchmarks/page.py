@@ -42,6 +42,8 @@ The tables use this notation:
 - ***orbit_net*** is a program that uses the native API. ***adapter*** is the grpcio program, run unchanged on
   orbit_net's [grpcio adapter](../migration/grpcio.md).
 
+[More benchmarks](../bench/details.md) covers pure-Python protobuf, fan-out, threads, actors and two-phase commit.
+
 """
 _FOOT = """\
 ## Floors
@@ -61,18 +63,8 @@ The floor of a small call also limits the rate of one connection, because a sing
 each side. Even the bare echo reaches only 28,000 to 38,000 calls a second. The Orbit-RS documentation expects up to
 50,000 on one connection, which is therefore out of reach.
 
-Higher rates need several processes. A small call takes about 100 µs. So 100,000 calls a second need 10 to 12 [server
+Higher rates need several processes. If a small call takes 100 µs, 100,000 calls a second need 10 to 12 [server
 processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
-
-## Reloading nginx
-
-This test counts the calls that the web client loses when it calls through nginx 1.22, and nginx is reloaded 200 times.
-Over HTTP/2, the client lost none of 8,066 calls. Over HTTP/1.1, it lost 8 of 33,568, all before they reached the
-server. No call ran twice.
-
-Each protocol had four callers with TLS and four without. The test ran on loopback, on two busy AMD EPYC cores. `make
-bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
-asyncio`.
 
 ## Measuring
 
@@ -88,6 +80,28 @@ asyncio`.
 `make bench` measures etcd and PostgreSQL only if they are installed. It measures PyPy and free-threaded Python only
 after you have run `make python-pypy python-3.14t`.
 """
+_DETAILS_HEAD = """\
+# More benchmarks
+
+`make bench` generates this page too. [Benchmarks](../reference/benchmarks.md) has the machine, the method and the
+notation.
+"""
+_DETAILS_FOOT = """\
+## Reloading nginx
+
+This test counts the calls that the web client loses when it calls through nginx 1.22, and nginx is reloaded 200 times.
+Over HTTP/2, the client lost none of 8,066 calls. Over HTTP/1.1, it lost 8 of 33,568, all before they reached the
+server. No call ran twice.
+
+Each protocol had four callers with TLS and four without. The test ran on loopback, on two busy AMD EPYC cores. `make
+bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
+asyncio`.
+"""
+_DETAILS = (
+    *("pure", "arrays", "fan-out", "idle-streams", "threads", "gzip", "web-client"),
+    *("durable", "activation", "raft-messages", "transactions"),
+)
+"""The sections of the second page. One in which a peer wins belongs on the first."""
 _SIDES = ("cpu_us", "server_us")
 
 
@@ -276,9 +290,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "arrays": (
         "Vectors as NumPy arrays",
-        """This benchmark repeats the column "16 vectors" of [Typical calls](#typical-calls), where each reply has 16
-        vectors of 1,536 floats. Here, client and server keep the vectors in NumPy arrays. orbit_net's messages are
-        generated with `--arrays`.""",
+        """This benchmark repeats the column "16 vectors" of [Typical calls](../reference/benchmarks.md#typical-calls),
+        where each reply has 16 vectors of 1,536 floats. Here, client and server keep the vectors in NumPy arrays.
+        orbit_net's messages are generated with `--arrays`.""",
         {"16 vectors": _relative("numpy")},
     ),
     "fan-out": (
@@ -390,8 +404,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         After each load, calls continue at a low rate for 3 s. *Recovery* is the time from the end of the load to
         the last of those calls that fails.
 
-        The three nodes and their client share two cores, so their goodput at 5× varies widely. In three runs on trio,
-        it was between 9 and 70 %.""",
+        The three nodes and their client share two cores, so their goodput at 5× varies widely.""",
         {f"at {load}×": partial(_percent, load) for load in LOADS}
         | {
             "failed at 0.8×": lambda samples, peer: f"{max(samples[peer]['0.8']['failed']):g}",
@@ -418,8 +431,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         The server's address space (`RLIMIT_AS`) is limited to 1 GiB in the rows marked *1 GiB*. In the other rows, the
         limit is 4 GiB, or a third of the RAM if that is less.
 
-        The other client's failures in the *1 GiB* rows vary widely from run to run. In three runs of each of
-        orbit_net's rows, between 0 and 20 % of that client's calls failed.
+        The other client's failures in the *1 GiB* rows vary widely from run to run.
 
         These are the inputs:
 
@@ -568,9 +580,15 @@ def section(name: str, samples: Samples) -> str:
 
 
 def benchmarks(data: Mapping[str, Any]) -> str:
-    """Return the whole page."""
-    sections = [section(name, data["sections"].get(name, {})) for name in TABLES]
+    """Return the main page."""
+    sections = [section(name, data["sections"].get(name, {})) for name in TABLES if name not in _DETAILS]
     return _HEAD.format(**data) + "\n".join([*filter(None, sections), _FOOT])
+
+
+def details(data: Mapping[str, Any]) -> str:
+    """Return the page with the other sections."""
+    sections = [section(name, data["sections"].get(name, {})) for name in _DETAILS]
+    return "\n".join([_DETAILS_HEAD, *filter(None, sections), _DETAILS_FOOT])
 
 
 _HEADLINE = (

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from benchmarks import page
-from benchmarks.command import DATA, PAGE, ROOT
+from benchmarks.command import DATA, DETAILS, PAGE, ROOT
 from benchmarks.sections import SECTIONS
 
 pytestmark = pytest.mark.once
@@ -13,6 +13,7 @@ pytestmark = pytest.mark.once
 def test_benchmark_page_and_readme_show_the_stored_samples():
     data, readme = json.loads((ROOT / DATA).read_text("utf-8")), (ROOT / "README.md").read_text("utf-8")
     assert page.benchmarks(data) == (ROOT / PAGE).read_text("utf-8")
+    assert page.details(data) == (ROOT / DETAILS).read_text("utf-8")
     assert page.readme(data, readme) == readme
     assert {name for name, samples in data["sections"].items() if samples} == set(SECTIONS) == set(page.TABLES)
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from benchmarks import command
-from benchmarks.command import DATA, PAGE, ROOT, main
+from benchmarks.command import DATA, DETAILS, PAGE, ROOT, main
 from benchmarks.sections import Peer, Section
 
 pytestmark = [
@@ -32,7 +32,7 @@ def test_failing_benchmark_peer_loses_only_its_own_samples(root, monkeypatch):
     sections = json.loads((root / DATA).read_text("utf-8"))["sections"]
     assert {name: list(samples) for name, samples in sections.items()} == {"raw": ["good"], "durable": ["store"]}
     assert sections["raw"]["good"]["unary"]["server_us"][0] > 0
-    assert "|store|" in (root / PAGE).read_text("utf-8")
+    assert "|store|" in (root / DETAILS).read_text("utf-8")
 
 
 def test_rows_option_measures_only_the_matching_peers(root, capsys):
