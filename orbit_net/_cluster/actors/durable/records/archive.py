@@ -52,7 +52,10 @@ def with_archive(stored: dict[str, Any], archive: Record | None) -> dict[str, An
             if name in stored:
                 newer = _entries(stored[name])
                 kept = {key: one for key, one in _entries(older.get(name)).items() if key not in newer}
-                whole[name] = _table(stored[name], kept | newer)
+                entries = kept | newer
+                # A save may bring back receipts that a sweep has removed. They expire only at the front of the table.
+                expiring = {key: one for key, one in entries.items() if one[0][0] <= stored.get("deleted", 0)}
+                whole[name] = _table(stored[name], expiring | entries)
     return whole
 
 

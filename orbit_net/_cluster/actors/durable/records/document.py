@@ -76,10 +76,10 @@ class Document(NamedTuple):
         return Document(self.state, reminders, self.receipts)
 
     def is_swept_form_of(self, before: Document) -> bool:
-        """Return whether the document lacks some receipts of ``before``, and is otherwise the same."""
+        """Return whether the document is the same as ``before``, except that it may lack receipts."""
         states = [None if one is None else (one.text, one.tags) for one in (self.state, before.state)]
         is_same = states[0] == states[1] and self.reminders == before.reminders
-        return is_same and self.receipts.has_only_lost_some_of(before.receipts)
+        return is_same and self.receipts.add_nothing_to(before.receipts)
 
     def text(self, schema_version: int) -> str:
         """Return the document as JSON."""

@@ -304,9 +304,13 @@ class Receipts(NamedTuple):
         rest = Receipts(keys, self.slots.after(cutoff, now), self.retries.after(cutoff, now), self.leads, self.deleted)
         return rest._with_lead(NO_HEADER, now)
 
-    def has_only_lost_some_of(self, before: Receipts) -> bool:
-        """Return whether these are the receipts of ``before`` without at least one, as after a sweep."""
-        return self._calls() < before._calls()
+    def add_nothing_to(self, before: Receipts) -> bool:
+        """Return whether ``before`` has, or has dropped, each of these receipts. An archive keeps dropped ones."""
+        for name, _, at, _ in self._calls() - before._calls():
+            table: Table = getattr(before, name)
+            if at > (table.recent or table.forgotten):
+                return False
+        return True
 
     def _calls(self) -> set[tuple[str, str, int, str | int]]:
         return {

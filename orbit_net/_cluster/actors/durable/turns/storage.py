@@ -53,6 +53,8 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 _ABSENT: Final = Snapshot()
 MAX_STATE: Final = 512 * 1_024
 """Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
+_SWEEP_COMMITS: Final = 3
+"""The most commits with which a sweep changes one record and its archive."""
 
 
 class Storage:
@@ -207,7 +209,7 @@ class Storage:
             return refusal(f"nothing was saved: the transaction has {len(writes)} actors; the limit is {MAX_WRITES}")
         if size > MAX_STATE:
             try:
-                writes = await self._fitted(writes, size)
+                writes = await self._fitted(writes, size, transaction)
             except Mismatch as error:
                 return refusal(f"nothing was saved: {error}")
             except Exception as error:  # noqa: BLE001 - the store may be a user's
@@ -216,15 +218,29 @@ class Storage:
                 )
         return await self._commit(writes, document, transaction)
 
-    async def _fitted(self, writes: list[Write], size: int) -> list[Write]:
+    async def _fitted(self, writes: list[Write], size: int, transaction: Transaction | None) -> list[Write]:
         """Return large writes in a form that fits a commit. Raises :class:`Mismatch`, and the errors of the store."""
         if (state := sum(state_size(write.data) for write in writes if write.data is not None)) > MAX_STATE:
             raise Mismatch(f"the state and reminders take {state} bytes; the limit is {MAX_STATE}")
         if size > MAX_COMMIT_BYTES:
-            writes = await fitted(self._host.store, writes)
+            if transaction is None:
+                writes = await self._archive_receipts(writes[0])
+            else:
+                writes = await fitted(self._host.store, writes)
             if (size := sum(len(write.data or b"") for write in writes)) > MAX_COMMIT_BYTES:
                 raise Mismatch(f"the state with its type tags takes {size} bytes; the limit is {MAX_COMMIT_BYTES}")
         return writes
+
+    async def _archive_receipts(self, write: Write) -> list[Write]:
+        """Fit this actor's own write into a commit, even if a sweep has changed its records."""
+        for _ in range(_SWEEP_COMMITS):
+            try:
+                return await fitted(self._host.store, [write])
+            except Conflict:
+                if (swept := await self._version_after_sweep()) is None:
+                    raise
+                write = write._replace(version=swept)
+        return await fitted(self._host.store, [write])
 
     def _rejected(self, error: CommitFailed, writes: list[Write], transaction: Transaction | None) -> InvocationFailure:
         """Return the response for writes that were certainly not applied."""
@@ -260,7 +276,7 @@ class Storage:
                     raise
                 writes = [self._write(self.snapshot, document)._replace(version=swept)]
                 if len(writes[0].data or b"") > MAX_COMMIT_BYTES:  # the sweep may have emptied the archive
-                    writes = await fitted(self._host.store, writes)
+                    writes = await self._archive_receipts(writes[0])
                 versions = await self._host.store.commit(writes)
             if transaction is not None:
                 transaction.committed({write.actor: one for write, one in zip(writes, versions, strict=True)})
@@ -280,7 +296,7 @@ class Storage:
         return None
 
     async def _version_after_sweep(self) -> int | None:
-        """Return the record's version if only a sweep has changed it since the snapshot, and otherwise None."""
+        """Return the record's version if at most a sweep has changed it since the snapshot, and otherwise None."""
         before = self.snapshot.document
         if not self.snapshot.version or (before.state is not None and not before.receipts.deleted):
             return None

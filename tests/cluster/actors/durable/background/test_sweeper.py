@@ -63,9 +63,9 @@ class Order(Actor[Basket]):
 
 
 @asynccontextmanager
-async def sweeping(store):
+async def sweeping(store, actor=Order):
     """Yield a cluster that checks hourly, as a node does."""
-    cluster = ActorCluster([Order], store=store)
+    cluster = ActorCluster([actor], store=store)
     cluster._node._parts.durable().sweep_interval = sweeper.CHECK_INTERVAL
     async with virtual_time():
         cluster._epoch = THEN // 1_000 - anyio.current_time()
@@ -219,6 +219,60 @@ async def test_save_that_is_repeated_after_a_sweep_still_fits_a_commit(caplog):
     assert all(sum(len(write.data or b"") for write in writes) <= MAX_COMMIT_BYTES for writes in store.commits)
     stored = with_archive(store.document("Order/o"), store.records[archive_of("Order/o")])
     assert stored["keys"]["receipts"].keys() >= kept.keys()
+
+
+class Parcel(Actor[Basket]):
+    async def ship(self, length: int) -> None:
+        self.state.address = "x" * length
+
+    async def on_deactivate(self) -> None:
+        self.state.address += " left"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("dropped", "change", "ending"),
+    [
+        ({}, {}, " left"),
+        ({"slots": NEWER}, {}, " left"),
+        ({"slots": NEWER, "deleted": THEN + 1}, {}, " left"),
+        ({}, {"state": {"address": "other"}}, "other"),
+        ({}, {"retries": NEWER}, "xxxxx"),
+    ],
+)
+async def test_hook_of_an_actor_with_an_archive_saves_after_a_sweep_but_after_no_other_write(dropped, change, ending):
+    kept = {f"key-{number}": [THEN + 2, "digest", json.dumps("x" * 10_000), None] for number in range(10)}
+    expiring = {} if "deleted" in dropped else KEYS["receipts"]  # or else only a receipt that the actor has dropped
+    store = ScriptedStore()
+    store.put("Parcel/p", REUSED | {"keys": KEYS | {"receipts": expiring | kept}} | dropped)
+    async with sweeping(store, Parcel) as cluster:
+        await anyio.sleep(180)
+        await cluster.actor(Parcel, "p").ship(500_000)
+        saved = store.records["Parcel/p"]
+        await sweeper.sweep(store, lambda: LATER + 1)
+        assert store.records["Parcel/p"].version > saved.version
+        store.put("Parcel/p", store.document("Parcel/p") | change, fence=saved.fence)
+        await cluster._node.drain()
+    await sweep(store, LATER + 1)
+    stored = with_archive(store.document("Parcel/p"), store.records[archive_of("Parcel/p")])
+    assert stored["state"]["address"][-5:] == ending
+    assert stored["keys"]["receipts"] == kept
+    assert not has_secret(store)
+
+
+async def test_sweep_of_the_archive_alone_does_not_fail_a_save(caplog):
+    async def sweep_first(writes):
+        await sweeper.sweep(store, lambda: LATER)
+        return store.apply(writes)
+
+    kept = {f"key-{number}": [THEN + 1, "digest", json.dumps("x" * 10_000), None] for number in range(10)}
+    store = store_with(o=REUSED | {"keys": KEYS | {"receipts": kept}})
+    store.put(archive_of("Order/o"), {"format": 1, "actor": "Order/o", "keys": KEYS})
+    async with sweeping(store) as cluster:
+        store.script = [sweep_first]
+        await cluster.actor(Order, "o").ship("x" * 500_000)
+    assert "another writer has changed it" not in caplog.text
+    assert not has_secret(store)
 
 
 @pytest.mark.parametrize("record_format", [1, 2])
