@@ -625,6 +625,9 @@ class TransactionCoordinator(Openable):
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
         """Return the durable state of a transaction. An unknown one is ABORTED (presumed abort).
 
+        **That includes an old commit:** only the last 1,000 finished transactions are retained, and a restart may lose
+        those.
+
         The state is UNKNOWN if the coordinator's decision log has been lost or replaced since the transaction started.
         Raises :class:`TransactionRefused` for a transaction of another coordinator, and :class:`TransactionInDoubt` if
         the log has failed.
