@@ -63,6 +63,7 @@ spacing continues only while the calls keep the loop about half busy.
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from math import inf
 from typing import Final
 
@@ -76,6 +77,8 @@ _EXTENSION: Final = 2
 """Seconds for which spacing goes on for each second that its calls compute. A loop that is mostly idle needs none."""
 _SAMPLES: Final = 32
 """The calls from which the cost is taken. With fewer, a chance run of cache hits would release a whole backlog."""
+_CHEAP_RUN: Final = 8
+"""Cheap calls in a row after which a method without a backlog is forgotten, as when only its cold start was costly."""
 _MAX_DRIFT: Final = 0.5
 """The share of real time by which the loop's clock may differ and count as running. A frozen one differs by all."""
 
@@ -98,10 +101,10 @@ class Spacing:
         """The time from which all calls may start, unless more have computed by then."""
         self._created_at = now, real_now
 
-    @property
-    def is_needed(self) -> bool:
-        """Whether any recent call has computed, or may have had its work done by another."""
-        return any(self._samples) or self.batching.is_needed
+    def is_needed(self, *, has_backlog: bool) -> bool:
+        """Return whether any recent call has computed, or may have had its work done by another."""
+        recent = islice(reversed(self._samples), _SAMPLES if has_backlog else _CHEAP_RUN)
+        return any(recent) or self.batching.is_needed
 
     @property
     def opens_at(self) -> float:

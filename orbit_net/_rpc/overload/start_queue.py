@@ -290,7 +290,7 @@ class StartQueue:
         """Settle the booking of a call, as in :meth:`Spacing.settle`. That creates or removes its method's spacing."""
         spacing = self.spacings.get(method) or Spacing(now, real_now)
         spacing.settle(now, booking.seconds, computed, booking.group)
-        if spacing.is_needed:
+        if spacing.is_needed(has_backlog=method in self._by_method):
             self.spacings[method] = spacing
         else:
             self.spacings.pop(method, None)

@@ -134,6 +134,16 @@ async def test_method_that_has_stopped_computing_is_soon_forgotten():
         assert not current_pacer().spacings
 
 
+async def test_costly_cold_start_delays_no_burst_after_a_few_cheap_calls():
+    async with served() as (service, stub):
+        service.query = partial(anyio.sleep, 0.2)
+        service.render = partial(compute, 0.3)
+        await warm_up(stub, 3)
+        service.render = int
+        await warm_up(stub, 10)
+        assert await burst(partial(stub.unary, b"", timeout=0.38), 50) == {Status.OK: 50}
+
+
 async def test_calls_that_wait_for_each_other_all_start_while_the_clock_is_frozen(monkeypatch):
     """As under freezegun or trio's MockClock: steps take real time, and no timer ever fires."""
     async with served() as (service, stub):
