@@ -23,7 +23,7 @@ __getattr__ = other_names(__name__)
 _LARGEST: Final = 2**31 - 1
 """Bytes: grpclib knows no limit, and protobuf no larger message."""
 _THROTTLED_PINGS: Final = 600.0
-"""Seconds between pings where grpclib sends none, and so misses a hung server: twice a default server's minimum."""
+"""Seconds between pings where grpclib sends none: twice a default server's minimum."""
 
 
 def channel_settings(config: Configuration | None, authority: str | None = None) -> ChannelSettings:

@@ -135,13 +135,12 @@ class Keepalive:
     With ``without_calls``, connections without open calls are pinged too.
     """
 
-    __slots__ = ("_ping_sent_at", "interval", "not_before", "timeout", "without_calls")
+    __slots__ = ("_ping_sent_at", "interval", "timeout", "without_calls")
 
     def __init__(self, interval: float, timeout: float, *, without_calls: bool) -> None:
         self.interval = interval
         self.timeout = timeout
         self.without_calls = without_calls
-        self.not_before = -_NEVER  # the earliest time for the next ping
         self._ping_sent_at: float | None = None
 
     def due(self, last_read: float, *, calls: bool) -> float:
@@ -150,7 +149,7 @@ class Keepalive:
         # ping's own timestamp came after it.
         if self._ping_sent_at is not None and last_read < self._ping_sent_at:
             return self._ping_sent_at + self.timeout
-        return max(last_read + self.interval, self.not_before) if calls or self.without_calls else _NEVER
+        return last_read + self.interval if calls or self.without_calls else _NEVER
 
     def act(self, now: float, last_read: float, *, calls: bool) -> KeepaliveAction:
         """Return the action that the caller must take at ``now``."""
@@ -197,33 +196,30 @@ class KeepalivePacer:
 
 
 class PingLimiter:
-    """Applies a :class:`LimitedKeepalive` to a :class:`Keepalive`, by postponing its pings."""
+    """Decides whether a :class:`LimitedKeepalive` allows a PING.
 
-    __slots__ = ("_keepalive", "_pinged_at", "_pings", "_sent", "_settings")
+    If not, the connection sends an empty SETTINGS frame instead. A server must acknowledge that too (RFC 9113 §6.5.3),
+    but does not count it as a ping. So keepalive still detects a dead server, and keeps a proxy's connection open.
+    """
 
-    def __init__(self, keepalive: Keepalive, settings: LimitedKeepalive) -> None:
-        self._keepalive = keepalive
+    __slots__ = ("_pinged_at", "_pings", "_sent", "_settings")
+
+    def __init__(self, settings: LimitedKeepalive) -> None:
         self._settings = settings
         self._pinged_at = -_NEVER
         self._pings = 0
         self._sent = 0
 
-    def act(self, now: float, last_read: float, *, calls: bool, sent: int, data_at: float) -> KeepaliveAction:
-        """Like :meth:`Keepalive.act`. ``sent`` counts the requests and messages that the client has sent."""
-        keepalive = self._keepalive
+    def admit(self, now: float, *, sent: int, data_at: float) -> bool:
+        """Return whether a PING may go now, and if so count it. ``sent`` counts the client's requests and messages."""
         if sent != self._sent:
             self._sent = sent
             self._pings = 0
-        allowed_at = self._allowed_at(data_at)
-        if now < allowed_at:
-            # Sending a message does not wake the timers, so check again later.
-            keepalive.not_before = max(keepalive.not_before, min(allowed_at, now + keepalive.interval))
-        action = keepalive.act(now, last_read, calls=calls)
-        if action is KeepaliveAction.PING:
-            self._pings += 1
-            self._pinged_at = now
-            keepalive.not_before = now + self._settings.min_interval
-        return action
+        if now < max(self._allowed_at(data_at), self._pinged_at + self._settings.min_interval):
+            return False
+        self._pings += 1
+        self._pinged_at = now
+        return True
 
     def _allowed_at(self, data_at: float) -> float:
         """Return when ``max_without_data`` allows the next ping. ``data_at`` is when the server last sent data."""

@@ -109,7 +109,7 @@ class ConnectionTimers:
         self._keepalive = Keepalive(keepalive.interval, keepalive.timeout, without_calls=without_calls)
         self._ping_interval = keepalive.interval
         self._pacer = KeepalivePacer(self._keepalive, keepalive) if isinstance(keepalive, PacedKeepalive) else None
-        self._limiter = PingLimiter(self._keepalive, keepalive) if isinstance(keepalive, LimitedKeepalive) else None
+        self._limiter = PingLimiter(keepalive) if isinstance(keepalive, LimitedKeepalive) else None
         self._age = ConnectionAge(settings.life, born=born, chance=chance)
         self._peer_timeouts = PeerTimeouts(wire, settings.patience, born=born, budget=stalls)
         self.delivery = delivery
@@ -275,10 +275,7 @@ class ConnectionTimers:
 
     def _keep_alive(self, now: float, *, calls: bool) -> None:
         keepalive = self._keepalive
-        if self._limiter is not None:
-            sent = self._wire.counters.opened + self._wire.counters.messages_sent
-            action = self._limiter.act(now, self._alive_at, calls=calls, sent=sent, data_at=self._wire.guard.data_at)
-        elif self._pacer is None:
+        if self._pacer is None:
             action = keepalive.act(now, self._alive_at, calls=calls)
         else:
             is_host_up = self.delivery.is_tcp and self.delivery.is_reachable
@@ -286,8 +283,7 @@ class ConnectionTimers:
             action = self._pacer.act(now, self._alive_at, calls=calls, data_at=data_at, is_host_up=is_host_up)
         match action:
             case KeepaliveAction.PING:
-                self._wire.ping(_KEEPALIVE_PING)
-                self._wire.counters.keepalives += 1
+                self._probe(now)
                 # Without its pings, a NAT may have dropped the connection. New calls wait for the response.
                 if self._wire.client and self.lateness(now) >= _FROZEN:
                     self.is_catching_up, self._late_ping_at = True, now
@@ -295,6 +291,16 @@ class ConnectionTimers:
                 self._connection.give_up(
                     f"keepalive: the peer did not answer a ping within {keepalive.timeout:g} s", b"keepalive_timeout"
                 )
+
+    def _probe(self, now: float) -> None:
+        """Send a frame that the peer must acknowledge."""
+        wire = self._wire
+        sent = wire.counters.opened + wire.counters.messages_sent
+        if self._limiter is None or self._limiter.admit(now, sent=sent, data_at=wire.guard.data_at):
+            wire.ping(_KEEPALIVE_PING)
+            wire.counters.keepalives += 1
+        elif wire.state.failure is None:
+            wire.outbox.settings([])
 
     def _check_age(self, now: float) -> None:
         retirement = self._age.act(now, self._idle_since)

@@ -119,6 +119,8 @@ def test_socket_is_closed_although_the_loop_stops(is_running, is_dropped):
 async def test_quiet_call_is_pinged_within_grpclibs_limits(limits, seconds, pings):
     async def slow(stream):
         await anyio.sleep(seconds)
+        # A proxy that drops idle connections still sees traffic at the rate of the keepalive.
+        assert anyio.current_time() - channel.subchannel.connection.wire.guard.now < 11
         await echo(stream)
 
     settings = channel_settings(Configuration(_keepalive_time=10, **limits))
