@@ -41,7 +41,7 @@ class Host:
         def share_in_use():
             return min(0.995, self.memory + self.growth * (anyio.current_time() - began))
 
-        return SimpleNamespace(size=2**29, share_in_use=share_in_use)
+        return SimpleNamespace(size=2**29, share_in_use=share_in_use, free_swap=int)
 
 
 HOSTS = {

@@ -34,7 +34,7 @@ PROTOCOLS = ["grpc", "connect", "grpc-web"]
 @pytest.fixture(autouse=True)
 def process(monkeypatch):
     """A process with a limit of 32 MiB, so a default budget of 8 MiB. A test sets the ``share`` in use."""
-    fake = SimpleNamespace(size=32 * MIB, share=0.1)
+    fake = SimpleNamespace(size=32 * MIB, share=0.1, free_swap=int)
     fake.share_in_use = lambda: fake.share
     monkeypatch.setattr(budget, "ProcessMemory", lambda: fake)
     return fake
@@ -253,9 +253,11 @@ async def test_memory_of_the_application_ends_no_stream_that_holds_little(proces
 
 
 @pytest.mark.slow
-async def test_one_busy_worker_may_use_all_the_free_memory(process, monkeypatch):
+@pytest.mark.parametrize(("share", "swap"), [(0.99, 0), (0.9999, 2**30)])
+async def test_one_busy_worker_may_use_all_the_free_memory(process, monkeypatch, share, swap):
     monkeypatch.setattr("orbit_net._rpc.server.memory.budget.worker_count", ContextVar("workers", default=16))
-    process.size, process.share = 2**31, 0.99
+    process.size, process.share = 2**31, share
+    process.free_swap = lambda: swap
     async with virtual_time(), serving(Batches()) as (_, connect):
         channel = await connect(settings=GZIP)
         calls = [chat(channel) for _ in range(12)]

@@ -110,3 +110,18 @@ def test_workers_divide_the_default_budget():
 def test_invalid_budget_is_rejected(value):
     with pytest.raises(ConfigurationError, match="max_request_memory"):
         ServerSettings(max_request_memory=value)
+
+
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize(("machine", "allowed", "free"), [(0, 50, 0), (80, 50, 40), (20, 50, 20), (80, 10, 0)])
+def test_free_swap_is_what_both_the_machine_and_the_cgroup_have_left(tmp_path, version, machine, allowed, free):
+    if version == 1:
+        group, folder = "4:memory:/", "sys/fs/cgroup/memory"
+        sizes = {"limit_in_bytes": 100, "usage_in_bytes": 99}
+        sizes |= {"memsw.limit_in_bytes": 100 + allowed, "memsw.usage_in_bytes": 109}
+    else:
+        group, folder = "0::/", "sys/fs/cgroup"
+        sizes = {"max": 100, "current": 99, "swap.max": allowed, "swap.current": 10}
+    files = {f"{folder}/memory.{name}": size * MIB for name, size in sizes.items()}
+    files |= {f"{folder}/memory.stat": "", "proc/self/cgroup": group, "proc/meminfo": f"SwapFree: {machine * 1024} kB"}
+    assert process_with(tmp_path, files).free_swap() == free * MIB
