@@ -125,3 +125,20 @@ def test_free_swap_is_what_both_the_machine_and_the_cgroup_have_left(tmp_path, v
     files = {f"{folder}/memory.{name}": size * MIB for name, size in sizes.items()}
     files |= {f"{folder}/memory.stat": "", "proc/self/cgroup": group, "proc/meminfo": f"SwapFree: {machine * 1024} kB"}
     assert process_with(tmp_path, files).free_swap() == free * MIB
+
+
+@pytest.mark.parametrize(
+    ("group", "setting"),
+    [
+        ("0::/pod/app", "memory.swap.max"),
+        ("0::/pod/app", "pod/app/memory.swap.max"),
+        ("4:memory:/", "memory/memory.swappiness"),
+    ],
+)
+def test_forbidden_swap_is_not_free(tmp_path, group, setting):
+    cgroups = {setting: 0, "memory.swap.current": 0, "pod/app/memory.swap.current": 0}
+    cgroups |= {"pod/memory.max": MIB, "pod/memory.current": MIB, "pod/memory.stat": ""}
+    cgroups |= {"memory/memory.limit_in_bytes": MIB, "memory/memory.usage_in_bytes": MIB, "memory/memory.stat": ""}
+    files = {f"sys/fs/cgroup/{name}": content for name, content in cgroups.items()}
+    files |= {"proc/self/cgroup": group, "proc/meminfo": "SwapFree: 1024 kB"}
+    assert process_with(tmp_path, files).free_swap() == 0
