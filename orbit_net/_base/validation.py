@@ -104,7 +104,12 @@ def shown(value: object, longest: int = 500) -> str:
 
 def invalid_argument(name: str, value: Any, allowed: str, *, secret: bool = False) -> ConfigurationError:
     """Return the error for an invalid argument. For a ``secret`` it shows only the type."""
-    text = f"of type {type(value).__name__}" if secret else shown(value, _LONGEST)
+    if not secret:
+        text = shown(value, _LONGEST)
+    elif isinstance(value, type):
+        text = f"the class {value.__name__}"
+    else:
+        text = f"of type {type(value).__name__}"
     return ConfigurationError(f"{name} is {text}; it must be {allowed}")
 
 

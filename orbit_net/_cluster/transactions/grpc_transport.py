@@ -329,8 +329,10 @@ class GrpcTransactionMessageSender(Openable):
         for target, owner in zip(targets, await self._lookup.resolve_all(targets), strict=True):
             if isinstance(owner, NodeId):
                 groups[owner].append(target)
-            else:
+            elif hasattr(target, "addressable_type"):
                 found[target] = Delivery(owner)
+            else:
+                found[target] = Delivery(invalid_argument("target", target, "an AddressableReference"))
         return groups
 
     async def _stub(self, node: NodeId) -> TransactionServiceStub:

@@ -115,6 +115,10 @@ async def test_sender_names_the_argument_of_the_wrong_type():
             await sender.send_message("ann", commit)
         with pytest.raises(ConfigurationError, match="a list of AddressableReference"):
             await sender.broadcast_message(ANN, commit)
+        with pytest.raises(ConfigurationError, match="message is the class Commit"):
+            await sender.send_message(ANN, Commit)
+        result = await sender.broadcast_message(["ann"], commit)
+        assert "must be an AddressableReference" in str(result.failed["ann"])
 
 
 class Counting:
