@@ -66,7 +66,7 @@ class RunningCalls:
                     await _wait_while(self._calls, _ENDLESS_WAIT)
                     await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
                 elif not await self._can_peers_take_all():
-                    tasks.start_soon(self._wait_for_methods)
+                    tasks.start_soon(self._notify_long_polls)
                     await self._wait_while_serving()
                 tasks.cancel_scope.cancel()
 
@@ -96,6 +96,15 @@ class RunningCalls:
     async def _drain_server(self) -> None:
         await self._wait_for_methods()
         await self._server.drain(inf)  # it keeps draining when this is cancelled
+
+    async def _notify_long_polls(self) -> None:
+        """Let an awaited handler see the drain if it checks again. Until then, a long poll looks like any handler."""
+        await self._wait_for_methods()
+        while True:
+            for call in self._independent_calls():
+                if call._call_state.drain_polls:
+                    call._call_state.delays_drain = True
+            await anyio.sleep(_POLL)
 
     async def _wait_for_methods(self) -> None:
         busy = [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]

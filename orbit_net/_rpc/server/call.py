@@ -272,7 +272,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         """Whether the server is shutting down gracefully."""
         state = self._call_state
         state.drain_polls += 1
-        return state.context.drain.started
+        return state.context.drain.started or state.delays_drain
 
     def on_drain(self, notify: Callable[[], None]) -> None:
         """Call ``notify()`` when the server starts to drain, or now if it is draining. It must not block.

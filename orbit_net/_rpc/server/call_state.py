@@ -97,7 +97,9 @@ class CallState:
     watches_drain: bool = False
     """Whether ``on_drain`` was called."""
     drain_polls: int = 0
-    """How often ``draining`` was read."""
+    """The number of times that ``draining`` was read."""
+    delays_drain: bool = False
+    """Whether the server would be draining already, if its node did not wait for this call."""
 
     # --- the request ---
 

@@ -182,6 +182,23 @@ async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
         assert desk.results == ["done"]
 
 
+async def test_long_poll_sees_the_drain_in_its_second_check(running):
+    class PollingDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            pauses = 0
+            while not stream.draining:
+                pauses += 1
+                await anyio.sleep(8)
+            await stream.send_message(Note(service=str(pauses)))
+
+    desk = PollingDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "", actor=Saving)
+        await cluster["a"].drain()
+        assert desk.results == ["1"]
+
+
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
     desk = Desk()
     async with running("abc", "raft", services=[desk]) as cluster:
