@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+from weakref import WeakKeyDictionary
 
 import anyio
 from anyio.streams.tls import TLSAttribute
@@ -63,6 +64,8 @@ _MAX_OWN_CAS: Final = 10
 
 _accepting: Final[ContextVar[tuple[str, ...]]] = ContextVar("orbit_net_accepting", default=())
 """The ALPN protocols, during a server's handshake with a ready context. Another server may share that context."""
+_own_h2: Final[WeakKeyDictionary[ssl.SSLContext, bool]] = WeakKeyDictionary()
+"""For each context that SNI has chosen, whether the program had given it the ALPN protocol h2."""
 
 
 def signature(config: TlsConfig) -> Signature:
@@ -548,9 +551,28 @@ class _AlpnAfterSni:
 
     def __call__(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, first: object) -> int | None:
         alert: int | None = self._choose(connection, name, first)
-        if connection.context is not first and (alpn := _accepting.get()):
-            connection.context.set_alpn_protocols(alpn)
+        chosen = connection.context
+        if chosen is not first and (alpn := _accepting.get()):
+            if chosen not in _own_h2:
+                _own_h2[chosen] = _agrees_to_h2(chosen)
+            if not _own_h2[chosen]:  # a website that shares the context may depend on the program's list
+                chosen.set_alpn_protocols(alpn)
         return alert
+
+
+def _agrees_to_h2(context: ssl.SSLContext) -> bool:
+    """Return whether a server's context has the ALPN protocol h2. Only a handshake, here in memory, can show that."""
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.set_alpn_protocols(["h2"])
+    hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLError):
+        client.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
+    # Starting on the context itself would call its own SNI callback, if it has one.
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(hello, ssl.MemoryBIO(), server_side=True)
+    server.context.sni_callback = lambda connection, *_: setattr(connection, "context", context)
+    with suppress(ssl.SSLError):
+        server.do_handshake()
+    return server.selected_alpn_protocol() == "h2"
 
 
 class _ReadyWebContext(_ReadyContext, WebCredentials):
