@@ -10,7 +10,6 @@ import os
 import signal
 from _thread import start_new_thread
 from contextlib import suppress
-from functools import partial
 from inspect import isbuiltin
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -111,16 +110,10 @@ def replace_default_action(number: int, handler: Callable[[int], object]) -> Non
     reset_signal_in_child(number, signal.SIG_DFL)
 
 
-def exit_unless_duplicate(first_at: float | None, number: int) -> None:
-    """End the process for a signal, unless that only repeats the one that arrived at ``first_at``."""
-    if not is_duplicate(first_at):
-        exit_for(number)
-
-
-def set_default_action(number: int, first_at: float | None = None) -> None:
+def set_default_action(number: int) -> None:
     """Make a signal end this process: with ``SIG_DFL`` where that works, since it also ends a blocked C function."""
     if os.getpid() == 1:
-        replace_default_action(number, partial(exit_unless_duplicate, first_at))
+        replace_default_action(number, exit_for)
     else:
         signal.signal(number, signal.SIG_DFL)
 

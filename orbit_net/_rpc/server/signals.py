@@ -18,13 +18,7 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import is_default_interrupt_handler, is_main_task
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.fork import call_with_signal_reset, close_in_child, reset_signal_in_child
-from orbit_net._base.termination import (
-    call_later,
-    can_handle_signals,
-    exit_after_logging,
-    is_duplicate,
-    set_default_action,
-)
+from orbit_net._base.termination import call_later, can_handle_signals, exit_after_logging, is_duplicate
 from orbit_net._base.validation import duration, invalid_argument
 from orbit_net._rpc.transport.sockets.socket_stream import read_waiter
 from orbit_net.errors import ConfigurationError
@@ -295,11 +289,7 @@ class SignalWatch:
         for number in self.signals:
             if not any(number in watch.signals for watch in _watches):
                 before = _before.pop(number)
-                if signal.getsignal(number) is not _on_signal:
-                    continue
-                if self._first_stop_at is not None and number in STOP_SIGNALS and before == signal.SIG_DFL:
-                    set_default_action(number, self._first_stop_at)  # so that PID 1 can be stopped during its cleanup
-                else:
+                if signal.getsignal(number) is _on_signal:
                     signal.signal(number, signal.SIG_DFL if before is None else before)
 
     def expect_exit(self) -> None:

@@ -29,8 +29,9 @@ from orbit_net._base.termination import (
     call_later,
     can_handle_signals,
     exit_after_logging,
-    exit_unless_duplicate,
+    exit_for,
     has_default_action,
+    is_duplicate,
     replace_default_action,
     set_default_action,
 )
@@ -132,8 +133,8 @@ class Startup:
             self._call_soon(self._interrupt)
             call_later(_LOOP_TIMEOUT, self._signal_if_blocked)
             call_later(STOP_TIMEOUT, force_exit)
-        else:
-            exit_unless_duplicate(self.first_at, number)
+        elif not is_duplicate(self.first_at):
+            exit_for(number)
 
     def _needs_interruption(self) -> bool:
         return self._is_starting and not self._is_interrupted

@@ -170,10 +170,9 @@ def test_sigterm_ends_pid_1_while_it_imports_the_application(serve):
     assert program.status() == FORCED
 
 
-@pytest.mark.parametrize(("start", "line"), [(FOREVER, "<starting>"), ("", "serving on")])
-def test_second_sigterm_ends_a_slow_cleanup_of_pid_1(serve, start, line):
-    program = serve("server", start=start, cleanup=FOREVER, as_pid_1=True)
-    program.wait_for(line)
+def test_second_sigterm_ends_a_slow_cleanup_of_pid_1_that_was_starting(serve):
+    program = serve("server", start=FOREVER, cleanup=FOREVER, as_pid_1=True)
+    program.wait_for("<starting>")
     program.terminate()
     program.wait_for("<cleaning>")
     program.terminate_again()
@@ -182,9 +181,9 @@ def test_second_sigterm_ends_a_slow_cleanup_of_pid_1(serve, start, line):
 
 
 @pytest.mark.parametrize(("mode", "line"), [("node", "is ready"), ("server", "serving on")])
-def test_duplicate_of_sigterm_does_not_end_the_cleanup_of_pid_1(serve, mode, line):
-    on_a_busy_machine = "from orbit_net._base import termination; termination._DUPLICATE_WINDOW = 600"
-    program = serve(mode, importing=on_a_busy_machine, cleanup=SIGNAL, as_pid_1=True)
+def test_cleanup_of_pid_1_can_signal_its_own_process_group(serve, mode, line):
+    setup = "os.setsid(); from orbit_net._base import termination; termination._DUPLICATE_WINDOW = 0"
+    program = serve(mode, importing=setup, cleanup="os.killpg(0, signal.SIGTERM)", as_pid_1=True)
     program.wait_for(line)
     program.terminate()
     assert program.status() == 0
