@@ -129,8 +129,9 @@ async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certifi
     choose = first.sni_callback
     async with serving(first) as (_, target):
         await call(target, site.for_client(server_name="localhost"))
-        first.sni_callback.generation = 2
-        assert choose.generation == first.sni_callback.generation == 2
+        if callable(choose):  # PyPy returns an object that holds the function
+            first.sni_callback.generation = 2
+            assert choose.generation == first.sni_callback.generation == 2
         chosen.verify_mode = ssl.CERT_REQUIRED
         with pytest.raises(RpcError):
             await call(target, site.for_client(server_name="localhost"))
