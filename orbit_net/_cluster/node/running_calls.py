@@ -66,7 +66,7 @@ class RunningCalls:
                     await _wait_while(self._calls, _ENDLESS_WAIT)
                     await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
                 elif not await self._can_peers_take_all():
-                    tasks.start_soon(self._notify_long_polls)
+                    tasks.start_soon(self._report_drain)
                     await self._wait_while_serving()
                 tasks.cancel_scope.cancel()
 
@@ -97,14 +97,11 @@ class RunningCalls:
         await self._wait_for_methods()
         await self._server.drain(inf)  # it keeps draining when this is cancelled
 
-    async def _notify_long_polls(self) -> None:
-        """Let an awaited handler see the drain if it checks again. Until then, a long poll looks like any handler."""
+    async def _report_drain(self) -> None:
+        """Make ``draining`` true for the awaited calls, because reading it ends the wait for them."""
         await self._wait_for_methods()
-        while True:
-            for call in self._independent_calls():
-                if call._call_state.drain_polls:
-                    call._call_state.delays_drain = True
-            await anyio.sleep(_POLL)
+        for call in self._independent_calls():
+            call._call_state.delays_drain = True
 
     async def _wait_for_methods(self) -> None:
         busy = [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]
@@ -152,8 +149,8 @@ def _is_stream(call: ServerStream[Any, Any]) -> bool:
 
 def _ends_with_server(call: ServerStream[Any, Any]) -> bool:
     state = call._call_state
-    # A unary handler may check once before it starts its work. One that checks again is a long poll.
-    return state.watches_drain or state.drain_polls > (0 if _is_stream(call) else 1)
+    # Even after a single read, a unary call may be a long poll. It and the node would wait for each other.
+    return state.watches_drain or state.polls_drain
 
 
 def _is_finite(call: ServerStream[Any, Any]) -> bool:

@@ -271,7 +271,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
     def draining(self) -> bool:
         """Whether the server is shutting down gracefully."""
         state = self._call_state
-        state.drain_polls += 1
+        state.polls_drain = True
         return state.context.drain.started or state.delays_drain
 
     def on_drain(self, notify: Callable[[], None]) -> None:

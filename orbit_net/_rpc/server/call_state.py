@@ -96,8 +96,8 @@ class CallState:
     """The handler's context, for the hooks of offered messages."""
     watches_drain: bool = False
     """Whether ``on_drain`` was called."""
-    drain_polls: int = 0
-    """The number of times that ``draining`` was read."""
+    polls_drain: bool = False
+    """Whether ``draining`` was read."""
     delays_drain: bool = False
     """Whether the server would be draining already, if its node did not wait for this call."""
 

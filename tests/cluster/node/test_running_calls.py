@@ -153,7 +153,7 @@ async def test_call_that_was_not_waited_for_gives_an_endless_one_no_second_grace
         assert desk.started == 2
 
 
-async def test_unary_handler_that_checks_for_the_drain_once_keeps_its_actors(running):
+async def test_unary_handler_that_checks_for_the_drain_keeps_the_actors_of_a_plain_single_node(running):
     class CheckingDesk(Desk):
         async def _handle(self, stream):
             assert not stream.draining
@@ -161,7 +161,7 @@ async def test_unary_handler_that_checks_for_the_drain_once_keeps_its_actors(run
 
     desk = CheckingDesk()
     async with running("a", "static", services=[desk]) as cluster:
-        await start_call(cluster, desk, "Unary", 3, actor=Saving)
+        await start_call(cluster, desk, "Unary", 3)
         await cluster["a"].drain()
         assert desk.results == ["2 1"]
 
@@ -182,7 +182,7 @@ async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
         assert desk.results == ["done"]
 
 
-async def test_long_poll_sees_the_drain_in_its_second_check(running):
+async def test_long_poll_sees_the_drain_in_its_second_check_and_is_not_accepted_again(running):
     class PollingDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
@@ -192,11 +192,29 @@ async def test_long_poll_sees_the_drain_in_its_second_check(running):
                 await anyio.sleep(8)
             await stream.send_message(Note(service=str(pauses)))
 
+        async def call(self, *arguments):
+            for _ in range(2):
+                await super().call(*arguments)
+
     desk = PollingDesk()
     async with running("a", "static", services=[desk]) as cluster:
         await start_call(cluster, desk, "Unary", "", actor=Saving)
         await cluster["a"].drain()
         assert desk.results == ["1"]
+
+
+async def test_handler_that_first_checks_during_the_wait_sees_the_drain(running):
+    class LateDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            await anyio.sleep(8)
+            await stream.send_message(Note(service=str(stream.draining)))
+
+    desk = LateDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "", actor=Saving)
+        await cluster["a"].drain()
+        assert desk.results == ["True"]
 
 
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
