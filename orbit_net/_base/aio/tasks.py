@@ -146,13 +146,11 @@ class TaskOwner(Openable):
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
         """Run ``task(*args)`` until it ends or the owner is closed. Does not block. Works in a plain thread too."""
         home = self._backend
-        if (
-            home is None
-            or home.is_here()
-            or home.is_elsewhere()
-            or not home.hand_over(partial(self.start_soon, task, *args))
-        ):
-            self._start(task, args, task_name(task))
+        if home is not None and not home.is_here():
+            if not home.is_elsewhere() and home.hand_over(partial(self.start_soon, task, *args)):
+                return
+            self.check_home()
+        self._start(task, args, task_name(task))
 
     def start_with_fallback(
         self, task: Callable[..., Coroutine[Any, Any, Any]], fallback: Callable[..., object], *args: Any
@@ -161,6 +159,7 @@ class TaskOwner(Openable):
 
         Return the task's outermost cancel scope.
         """
+        self.check_home()
         return self._start(task, args, "orbit_net.handler", fallback)
 
     def _start(
@@ -170,14 +169,13 @@ class TaskOwner(Openable):
         name: str,
         fallback: Callable[..., object] | None = None,
     ) -> anyio.CancelScope:
-        self.check_home()
         scope = self._new_scope()
         if self._stopping:
             scope.cancel()
         started = self._tasks[scope] = self._spawn(self._run, scope, task, args, name=name)
         if hasattr(started, "add_done_callback"):
             # At shutdown asyncio cancels tasks that have not started, without running their finally blocks.
-            never_ran = self._unstarted[scope] = partial(self._never_ran, scope, fallback, args)
+            never_ran = self._unstarted[scope] = partial(TaskOwner._never_ran, self, scope, fallback, args)
             started.add_done_callback(never_ran)
         return scope
 
@@ -221,6 +219,7 @@ class TaskOwner(Openable):
         propagate.
         """
         begun = _StartStatus()
+        self.check_home()
         scope = self._start(self._begin, (begun, task, args), task_name(task))
         try:
             return await begun.wait()

@@ -45,7 +45,10 @@ class HandlerPool:
         """Run ``call`` soon. Does not block."""
         self.calls[call] = None
         runner = call._call_state.runner
-        runner.outer = self._context.copy().run(self._tasks.start_with_fallback, self._run, self._close, call)
+        # Hot path: bound methods would stay alive for each queued call, and make the garbage collector run more often.
+        runner.outer = self._context.copy().run(
+            self._tasks.start_with_fallback, HandlerPool._run, HandlerPool._close, self, call
+        )
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
         try:

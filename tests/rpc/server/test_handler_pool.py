@@ -1,8 +1,9 @@
 """Each handler runs in a task, a context and a cancel scope of its own."""
 
 import asyncio
+import gc
 from contextvars import ContextVar
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 
 import anyio
 import anyio.lowlevel
@@ -66,6 +67,16 @@ async def test_call_that_is_reset_before_it_starts_is_closed_and_never_run(handl
     job.cancelled = True
     await until(lambda: job.closed)
     assert not job.started
+
+
+@pytest.mark.slow
+@pytest.mark.cpython
+async def test_queued_calls_keep_no_bound_methods_for_the_garbage_collector():
+    async with TaskOwner("a server") as tasks:
+        handlers = HandlerPool(tasks)
+        for _ in range(50):
+            handlers.submit(Job())
+        assert sum(type(each) is MethodType for each in gc.get_referrers(handlers, tasks)) < 10
 
 
 async def test_closing_the_server_closes_a_call_that_has_not_started():
