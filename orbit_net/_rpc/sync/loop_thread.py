@@ -48,10 +48,11 @@ running: Final[list[LoopThread]] = []
 
 def current_loop() -> LoopThread | None:
     """Return the loop whose thread this is, or None."""
-    notice_fork()  # a child's thread may have the identifier of a parent's
     for loop in running.copy():
         if loop.is_current:
-            return loop
+            notice_fork()  # a child's thread may have the identifier of a parent's
+            if loop in running:
+                return loop
     return None
 
 

@@ -63,6 +63,9 @@ _has_ended = False
 
 def numbered(number: int) -> LoopThread:
     """Return one of this process's loops. Its thread starts on first use, and again after a fork."""
+    loop = _loops.get((number, 0))
+    if loop is not None and not loop.abandoned:  # hot path: each check for a fork is a system call
+        return loop
     notice_fork()
     generation = 0
     while (loop := _loops.get((number, generation))) is not None and loop.abandoned:
