@@ -12,7 +12,7 @@ from orbit_net._cluster.raft.convert import append_from_proto, append_to_proto
 from orbit_net._cluster.transactions.batch_client import PostedBroadcast
 from orbit_net.client import ConnectionPool
 from orbit_net.model import AddressableReference, Int64Key, NodeId, StringKey
-from orbit_net.proto.orbit.transactions import ExchangeAnswerProto, TransactionMessageResponse
+from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, ExchangeAnswerProto, TransactionMessageResponse
 from orbit_net.raft import AppendEntriesRequest, Entry
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
@@ -112,6 +112,15 @@ async def test_prepare_has_a_small_constant_cost_per_operation():
             calls = await layer_calls(sender.send_message(actor, prepare_for([actor] * size)))
             print(calls)
             assert calls < 85 + 4.5 * size
+
+
+async def test_each_result_of_a_broadcast_is_decoded_in_one_function_call():
+    response = BroadcastMessageResponse(results=[TransactionMessageResponse(success=True, agreed=True)] * 100)
+    data = bytes(response)
+    assert BroadcastMessageResponse.FromString(data) == response
+    with recorded_calls() as codes:
+        BroadcastMessageResponse.FromString(data)
+    assert len(codes) < 130
 
 
 class RecordingExchange:
