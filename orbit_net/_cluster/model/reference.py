@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.model.frozen import builder
 from orbit_net._cluster.model.key import Int32Key, Int64Key, NoKey, StringKey
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net.errors import ConfigurationError
@@ -53,3 +54,7 @@ class NamespacedAddressableReference:
 
     def __str__(self) -> str:
         return f"{self.namespace}:{self.addressable_reference}"
+
+
+new_string_key: Final = builder(StringKey)
+new_reference: Final = builder(AddressableReference)

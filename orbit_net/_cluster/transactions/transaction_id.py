@@ -10,8 +10,8 @@ from uuid import UUID, uuid4
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
-from orbit_net._cluster.model.frozen import builder
 from orbit_net._cluster.model.known_hash import Hashed
+from orbit_net._cluster.model.reference import new_reference, new_string_key
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, NodeId, NoKey, StringKey, key_from_text
 
@@ -22,9 +22,6 @@ if TYPE_CHECKING:
 _UUID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _INT64: Final = 1 << 63
 _UINT64: Final = 1 << 64
-
-_new_key: Final = builder(StringKey)
-_new_reference: Final = builder(AddressableReference)
 
 
 @set_module("orbit_net.transactions")
@@ -137,5 +134,5 @@ def name_of(reference: AddressableReference) -> tuple[str, str]:
 def reference_of(actor_type: str, key: str) -> AddressableReference:
     """Return the actor with this type and text of a key. Raises :class:`ConfigurationError` if they are invalid."""
     if type(actor_type) is str and actor_type and type(key) is str and key != "no-key":
-        return _new_reference(actor_type, _new_key(key))
+        return new_reference(actor_type, new_string_key(key))
     return AddressableReference(actor_type, key_from_text(key))

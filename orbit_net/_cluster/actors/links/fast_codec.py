@@ -21,6 +21,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.model.message import DurableInvocation, new_invocation
+from orbit_net._cluster.model.reference import new_reference, new_string_key
 from orbit_net._rpc.codec.runtime import lengths, prefix, varint, write
 from orbit_net.codec import Codec
 from orbit_net.errors import OrbitError
@@ -48,6 +49,7 @@ _TIMEOUT, _LEASE, _CLIENT = b"\xa0\x06", b"\xa8\x06", b"\xba\x06"
 _REQUEST, _RESPONSE, _VALUE = 0x22, 0x2A, 0x0A
 _REFERENCE, _METHOD, _ARGUMENTS, _REROUTED = 0x0A, 0x12, 0x1A, b"\x20\x01"
 _DURABLE = b"\xba\x06"
+_ACTOR_TYPE, _KEY, _STRING_KEY = 0x0A, 0x12, 0x0A
 
 _SHORT_KEY: Final = 64
 """Maximum length of a key whose encoding is cached."""
@@ -187,12 +189,13 @@ def _request(data: bytes, at: int, end: int) -> Invocation:
     name = _reference if at - begin < 128 else _reference.__wrapped__
     reference = name(data[begin:at])
     begin, at = _span(data, at, _METHOD)
-    method, arguments, reason = data[begin:at].decode(), "", InvocationReason.INVOCATION
+    method, arguments = data[begin:at].decode(), ""
     if at < end and data[at] == _ARGUMENTS:
         begin, at = _span(data, at, _ARGUMENTS)
         arguments = data[begin:at].decode()
     if at == end:
         return new_invocation(Invocation, reference, method, arguments, None)
+    reason = InvocationReason.INVOCATION
     if at < end and data[at : at + 2] == _REROUTED:
         at, reason = at + 2, InvocationReason.REROUTED
     if at == end:
@@ -267,4 +270,10 @@ def _target(data: bytes) -> Target:
 
 @lru_cache(4_096)
 def _reference(data: bytes) -> AddressableReference:
+    # A node may have more actors than the cache holds. Most have a string key, and are too short to exceed a limit.
+    end = len(data)
+    if end < 128:
+        begin, at = _span(data, 0, _ACTOR_TYPE)
+        if begin < at <= end - 4 and data[at : at + 4] == bytes((_KEY, end - at - 2, _STRING_KEY, end - at - 4)):
+            return new_reference(data[begin:at].decode(), new_string_key(data[at + 4 :].decode()))
     return AddressableReferenceConverter.from_proto(_CODEC.decode(data, AddressableReferenceProto))

@@ -29,6 +29,7 @@ from orbit_net.model import (
 from orbit_net.proto.orbit.shared import MessageProto
 from orbit_net.server import Server
 from support.cluster import cluster
+from support.function_calls import recorded_calls
 
 CODEC = Codec()
 
@@ -181,3 +182,27 @@ async def test_custom_server_codec_is_used_to_decode_actor_messages():
             assert MessageProto in types
             assert WireMessage not in types
             await node.drain()
+
+
+def invocation_of(key):
+    content = Invocation(AddressableReference("Ab", key), "debit", "[]")
+    return WireMessage(1, content, None, None).SerializeToString()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", [StringKey(""), StringKey("ü"), StringKey("k" * 119), Int32Key(0), NoKey()])
+def test_fast_and_protobuf_codecs_agree_on_each_changed_byte_of_a_reference(key):
+    data = invocation_of(key)
+    start = data.index(b"\x0a\x02Ab")
+    for at in range(start - 1, start + 10):
+        for byte in range(256):
+            changed = data[:at] + bytes([byte]) + data[at + 1 :]
+            assert reading(WireMessage.FromString, changed) == reading(long_way, changed)
+
+
+@pytest.mark.cpython
+def test_invocation_of_a_new_actor_is_decoded_in_few_function_calls():
+    data = invocation_of(StringKey("in no other test"))
+    with recorded_calls() as codes:
+        WireMessage.FromString(data)
+    assert len(codes) < 22
