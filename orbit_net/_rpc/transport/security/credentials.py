@@ -556,7 +556,7 @@ class _AlpnAfterSni:
             if chosen not in _own_h2:
                 _own_h2[chosen] = _agrees_to_h2(chosen)
             if not _own_h2[chosen]:  # a website that shares the context may depend on the program's list
-                chosen.set_alpn_protocols(alpn)
+                chosen.set_alpn_protocols(alpn[::-1])  # h2 last, so that the browsers of such a site stay on HTTP/1.1
         return alert
 
 
@@ -568,8 +568,9 @@ def _agrees_to_h2(context: ssl.SSLContext) -> bool:
     with suppress(ssl.SSLError):
         client.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
     # Starting on the context itself would call its own SNI callback, if it has one.
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).wrap_bio(hello, ssl.MemoryBIO(), server_side=True)
-    server.context.sni_callback = lambda connection, *_: setattr(connection, "context", context)
+    first = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    first.sni_callback = lambda connection, *_: setattr(connection, "context", context)
+    server = first.wrap_bio(hello, ssl.MemoryBIO(), server_side=True)
     with suppress(ssl.SSLError):
         server.do_handshake()
     return server.selected_alpn_protocol() == "h2"

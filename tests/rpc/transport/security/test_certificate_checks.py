@@ -138,8 +138,11 @@ async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certifi
         await until(lambda: "chosen by SNI requires one" in caplog.text)
 
 
-@pytest.mark.parametrize(("server_name", "protocols"), [(None, ["http/1.1"]), ("localhost", ["http/1.1", "h2"])])
-async def test_another_server_with_the_same_context_keeps_its_alpn_after_sni(site, server_name, protocols):
+@pytest.mark.parametrize(
+    ("server_name", "protocols", "web"),
+    [(None, ["http/1.1"], False), ("localhost", ["http/1.1", "h2"], False), ("localhost", ["http/1.1"], True)],
+)
+async def test_another_server_with_the_same_context_keeps_its_alpn_after_sni(site, server_name, protocols, web):
     first, website = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     for context in (first, website):
         context.load_cert_chain(*site.server.write(site.directory).values())
@@ -147,7 +150,7 @@ async def test_another_server_with_the_same_context_keeps_its_alpn_after_sni(sit
     names = []
     website.sni_callback = lambda connection, name, _: names.append(name)
     first.sni_callback = lambda connection, name, _: setattr(connection, "context", website if name else first)
-    async with serving(first) as (_, target):
+    async with serving(first, web=web) as (_, target):
         await call(target, site.for_client(server_name=server_name))
     assert not names
     browser = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
