@@ -78,6 +78,8 @@ class RunningCalls:
             await _wait_while(lambda: not self._awaited.issuperset(self._calls()), inf)
             await self._server.drain(_DELIVERY)
 
+        # A call that has since begun to wait for the server's drain has had no time to react to it.
+        self._awaited = {call for call in self._awaited if not _awaits_drain(call)}
         async with anyio.create_task_group() as tasks:
             if self._awaited and rest < grace:
                 tasks.start_soon(end_early)
@@ -151,6 +153,13 @@ def _ends_with_server(call: ServerStream[Any, Any]) -> bool:
     state = call._call_state
     # Even after a single read, a unary call may be a long poll. It and the node would wait for each other.
     return state.watches_drain or state.polls_drain
+
+
+def _awaits_drain(call: ServerStream[Any, Any]) -> bool:
+    state = call._call_state
+    if state.context.drain.started:
+        return False
+    return state.watches_drain or (state.polls_drain and not state.delays_drain)
 
 
 def _is_finite(call: ServerStream[Any, Any]) -> bool:

@@ -217,6 +217,28 @@ async def test_handler_that_first_checks_during_the_wait_sees_the_drain(running)
         assert desk.results == ["True"]
 
 
+async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_period(running):
+    class LateDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            note = await stream.recv_message()
+            if note.service == "drain":
+                await anyio.sleep(3)
+                draining = anyio.Event()
+                stream.on_drain(draining.set)
+                await draining.wait()
+            await anyio.sleep(24)
+            await stream.send_message(note)
+
+    desk = LateDesk()
+    async with running("a", "raft", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "work")
+        cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", "drain")
+        await within(1, lambda: desk.started == 2)
+        await cluster["a"].drain()
+        await within(5, lambda: desk.results == ["work", "drain"])
+
+
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
     desk = Desk()
     async with running("abc", "raft", services=[desk]) as cluster:
