@@ -315,7 +315,10 @@ class ReachMonitor(Feature):
         of_voters = [verdicts[peer] for peer in voters if peer in verdicts]
         if is_outvoted(of_voters, len(voters)):
             return of_voters, len(voters)
-        return list(verdicts.values()), len(self._judged_at)
+        of_fellows = [verdict for peer, verdict in verdicts.items() if self._needs.is_fellow(peer)]
+        # A node of 0.6 never abstains, so it looks like a caller. Unless a fellow confirms the fault, all peers count.
+        is_confirmed = any(verdict.error for verdict in of_fellows)
+        return list(verdicts.values()), len(self._judged_at if is_confirmed else self._probes)
 
     def _warn_if_unreached(self, now: float) -> None:
         """Log once that no peer can connect, even if none needs this node yet."""

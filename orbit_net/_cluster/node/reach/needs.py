@@ -58,7 +58,7 @@ class Needs:
 
     def is_needed(self, peer: NodeId) -> bool:
         """Return whether this node is a fellow or a caller of a peer."""
-        return peer in self._called or self._is_fellow(peer)
+        return peer in self._called or self.is_fellow(peer)
 
     def can_take_over(self, peer: NodeId) -> bool:
         """Return whether a peer could take the leadership or some actors of this node."""
@@ -66,7 +66,7 @@ class Needs:
 
     def report(self, peer: NodeId, verdict: Verdict, usable: Iterable[NodeId]) -> Verdict:
         """Return this node's report for a peer. ``usable`` are the reachable nodes that have not withdrawn."""
-        if self._is_fellow(peer):
+        if self.is_fellow(peer):
             return verdict
         if peer in self._called and (verdict.reached or any(self._can_replace(other, peer) for other in usable)):
             return verdict
@@ -74,9 +74,10 @@ class Needs:
 
     def counts(self, peer: NodeId, report: Verdict) -> bool:
         """Return whether a peer's report on this node counts."""
-        return self._is_fellow(peer) or report.reached or report.failing_for > 0
+        return self.is_fellow(peer) or report.reached or report.failing_for > 0
 
-    def _is_fellow(self, peer: NodeId) -> bool:
+    def is_fellow(self, peer: NodeId) -> bool:
+        """Return whether a peer votes in Raft with this node, or hosts one of its actor types."""
         own = self._types.get(self._own, set())
         return self.is_fellow_voter(peer) or not own.isdisjoint(self._types.get(peer, ()))
 

@@ -109,6 +109,16 @@ async def test_idle_or_unreachable_workers_do_not_keep_a_blocked_host_in(running
         await served_by(cluster, "ab", "a")
 
 
+async def test_minority_of_old_nodes_does_not_make_a_shielded_tier_withdraw(running):
+    async with running("pquvxy", prepare=only_calling("uvxy")) as cluster:
+        for name in "xy":  # nodes of 0.6 never abstain
+            cluster[name]._reach._needs.report = lambda peer, verdict, usable: verdict
+        for name in "pq":
+            cluster.block(name, "refuse", sources="xy")
+        await anyio.sleep(2 * LEASE)
+        assert not cluster.withdrawn()
+
+
 async def test_only_host_stays_ready_but_warns_before_any_call_if_no_peer_reaches_it(running, caplog):
     async with running("axy", prepare=only_calling("xy")) as cluster:
         cluster.block("a", "refuse")
