@@ -64,8 +64,10 @@ _MAX_OWN_CAS: Final = 10
 
 _accepting: Final[ContextVar[tuple[str, ...]]] = ContextVar("orbit_net_accepting", default=())
 """The ALPN protocols, during a server's handshake with a ready context. Another server may share that context."""
-_own_h2: Final[WeakKeyDictionary[ssl.SSLContext, bool]] = WeakKeyDictionary()
-"""For each context that SNI has chosen, whether the program had given it the ALPN protocol h2."""
+_own_alpn: Final[WeakKeyDictionary[ssl.SSLContext, bool]] = WeakKeyDictionary()
+"""For each context that SNI has chosen, whether the program had given it ALPN protocols."""
+_KNOWN_ALPN: Final = ("h2", "http/1.1", "http/1.0", "acme-tls/1")
+"""The protocols that may share an HTTPS port."""
 
 
 def signature(config: TlsConfig) -> Signature:
@@ -553,17 +555,17 @@ class _AlpnAfterSni:
         alert: int | None = self._choose(connection, name, first)
         chosen = connection.context
         if chosen is not first and (alpn := _accepting.get()):
-            if chosen not in _own_h2:
-                _own_h2[chosen] = _agrees_to_h2(chosen)
-            if not _own_h2[chosen]:  # a website that shares the context may depend on the program's list
+            if chosen not in _own_alpn:
+                _own_alpn[chosen] = _has_alpn(chosen)
+            if not _own_alpn[chosen]:  # a website that shares the context may depend on the program's list
                 chosen.set_alpn_protocols(alpn[::-1])  # h2 last, so that the browsers of such a site stay on HTTP/1.1
         return alert
 
 
-def _agrees_to_h2(context: ssl.SSLContext) -> bool:
-    """Return whether a server's context has the ALPN protocol h2. Only a handshake, here in memory, can show that."""
+def _has_alpn(context: ssl.SSLContext) -> bool:
+    """Return whether a server's context has a known ALPN protocol. Only a handshake, here in memory, shows that."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.set_alpn_protocols(["h2"])
+    client.set_alpn_protocols(_KNOWN_ALPN)
     hello = ssl.MemoryBIO()
     with suppress(ssl.SSLError):
         client.wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
@@ -573,7 +575,7 @@ def _agrees_to_h2(context: ssl.SSLContext) -> bool:
     server = first.wrap_bio(hello, ssl.MemoryBIO(), server_side=True)
     with suppress(ssl.SSLError):
         server.do_handshake()
-    return server.selected_alpn_protocol() == "h2"
+    return server.selected_alpn_protocol() is not None
 
 
 class _ReadyWebContext(_ReadyContext, WebCredentials):

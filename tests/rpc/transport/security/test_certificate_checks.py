@@ -140,7 +140,7 @@ async def test_context_chosen_by_sni_has_alpn_and_keeps_its_demand_for_a_certifi
 
 @pytest.mark.parametrize(
     ("server_name", "protocols", "web"),
-    [(None, ["http/1.1"], False), ("localhost", ["http/1.1", "h2"], False), ("localhost", ["http/1.1"], True)],
+    [(None, ["http/1.1"], False), ("localhost", ["http/1.1", "h2"], False), ("localhost", [], True)],
 )
 async def test_another_server_with_the_same_context_keeps_its_alpn_after_sni(site, server_name, protocols, web):
     first, website = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -153,15 +153,31 @@ async def test_another_server_with_the_same_context_keeps_its_alpn_after_sni(sit
     async with serving(first, web=web) as (_, target):
         await call(target, site.for_client(server_name=server_name))
     assert not names
+    assert negotiated(site, first, ["h2", "http/1.1"]) == "http/1.1"
+
+
+@pytest.mark.parametrize("protocol", ["http/1.1", "acme-tls/1"])
+async def test_context_chosen_by_sni_keeps_an_alpn_list_without_h2(site, protocol):
+    first, chosen = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    chosen.load_cert_chain(*site.server.write(site.directory).values())
+    chosen.set_alpn_protocols([protocol])
+    first.sni_callback = lambda connection, *_: setattr(connection, "context", chosen)
+    async with serving(first) as (_, target):
+        with pytest.raises(RpcError):
+            await call(target, site.for_client(server_name="localhost"))
+    assert negotiated(site, first, ["h2", protocol]) == protocol
+
+
+def negotiated(site, first, protocols):
     browser = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     browser.load_verify_locations(site.ca)
-    browser.set_alpn_protocols(["h2", "http/1.1"])
+    browser.set_alpn_protocols(protocols)
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = browser.wrap_bio(down, up, server_hostname="localhost")
     for side in [client, first.wrap_bio(up, down, server_side=True)] * 3:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    assert client.selected_alpn_protocol() == "http/1.1"
+    return client.selected_alpn_protocol()
 
 
 async def test_tcp_probe_does_not_hide_the_next_failed_handshake(site, caplog):
