@@ -79,6 +79,8 @@ class ReachMonitor(Feature):
         self._needs = Needs(parts.node_id)
         self._judged_at: dict[NodeId, float] = {}
         """The peers that judge this node, each with the last time at which its report was available."""
+        self._reached_by: set[NodeId] = set()
+        """The peers that have queried this node since they registered."""
         self._withdrawal = Withdrawal(self._lease)
         self._crashes = Crashes(parts.node_id, self._lease)
         self._probes: dict[NodeId, Probe] = {}
@@ -190,6 +192,7 @@ class ReachMonitor(Feature):
 
     def _update_probes(self) -> None:
         targets = self._targets()
+        self._reached_by.intersection_update(targets)
         for peer, probe in list(self._probes.items()):
             if targets.get(peer) != probe.target:
                 del self._probes[peer]
@@ -268,6 +271,7 @@ class ReachMonitor(Feature):
         """Return this node's report for a member, or None for any other caller."""
         if not is_member(self._gate, call.peer, peer):
             return None
+        self._reached_by.add(peer)
         if query.stopping:
             self._crashes.see(peer, NodeStatus.DRAINING, anyio.current_time())
         self._evidence.heard(peer, anyio.current_time(), steady_for=query.steady_seconds)
@@ -315,10 +319,18 @@ class ReachMonitor(Feature):
         of_voters = [verdicts[peer] for peer in voters if peer in verdicts]
         if is_outvoted(of_voters, len(voters)):
             return of_voters, len(voters)
-        of_fellows = [verdict for peer, verdict in verdicts.items() if self._needs.is_fellow(peer)]
-        # A node of 0.6 never abstains, so it looks like a caller. Unless a fellow confirms the fault, all peers count.
-        is_confirmed = any(verdict.error for verdict in of_fellows)
-        return list(verdicts.values()), len(self._judged_at if is_confirmed else self._probes)
+        return list(verdicts.values()), self._count_judges(verdicts)
+
+    def _count_judges(self, verdicts: dict[NodeId, Verdict]) -> int:
+        """Return the number of peers of which a withdrawal needs a majority. Weaker evidence makes it larger."""
+        failing_fellows = {peer for peer, verdict in verdicts.items() if verdict.error and self._needs.is_fellow(peer)}
+        if not failing_fellows:  # a node of 0.6 never abstains, so it looks like a caller
+            return len(self._probes)
+        if failing_fellows & self._reached_by:
+            return len(self._judged_at)
+        # Hosts that could never connect may be separated by design. Idle peers that can connect may still call.
+        without_fault = {peer for peer, report in self._reports().items() if not report.error}
+        return len(without_fault.union(self._judged_at))
 
     def _warn_if_unreached(self, now: float) -> None:
         """Log once that no peer can connect, even if none needs this node yet."""

@@ -109,6 +109,17 @@ async def test_idle_or_unreachable_workers_do_not_keep_a_blocked_host_in(running
         await served_by(cluster, "ab", "a")
 
 
+@pytest.mark.parametrize(("sources", "withdrawn"), [("ab", set()), ("abxy", {"c"})])
+async def test_host_that_its_fellows_never_reached_stays_if_idle_workers_reach_it(running, sources, withdrawn):
+    def prepare(cluster):
+        cluster.callers.update("xy")
+        cluster.block("c", "refuse", sources=sources)
+
+    async with running("abcxy", prepare=prepare) as cluster:
+        await anyio.sleep(3 * LEASE)
+        assert cluster.withdrawn() == withdrawn
+
+
 async def test_minority_of_old_nodes_does_not_make_a_shielded_tier_withdraw(running):
     async with running("pquvxy", prepare=only_calling("uvxy")) as cluster:
         for name in "xy":  # nodes of 0.6 never abstain
