@@ -239,6 +239,36 @@ async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_
         await within(5, lambda: desk.results == ["work", "drain"])
 
 
+async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running):
+    class RelayingDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            note = await stream.recv_message()
+            if note.service == "relay":
+                await self.call(cluster.address("b"), "Unary", "poll")
+                await anyio.sleep(6)
+            else:
+                await within(60, lambda: stream.draining)
+            await stream.send_message(note)
+
+    def prepare(cluster):
+        plain = cluster._config
+
+        def with_short_drain(name, keys):
+            config = plain(name, keys)
+            return replace(config, drain=replace(config.drain, calls=10))
+
+        cluster._config = with_short_drain
+
+    desk = RelayingDesk()
+    async with running("ab", "static", services=[desk], prepare=prepare) as cluster:
+        await start_call(cluster, desk, "Unary", "relay")
+        await within(5, lambda: desk.started == 2)
+        cluster["b"].leave()
+        await cluster["a"].drain()
+        await within(5, lambda: desk.results == ["poll", "relay"])
+
+
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
     desk = Desk()
     async with running("abc", "raft", services=[desk]) as cluster:
