@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from grpclib.const import Cardinality, Handler
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.threads import submit_from_loop
 from orbit_net._rpc.codec.foreign import google_class
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.server.descriptors import files_of_pool, service_names
@@ -112,7 +113,7 @@ def run_callbacks(callbacks: Iterable[Callable[[], object]], method: str) -> Non
 def submit_callbacks(executor: Executor, callbacks: list[Callable[[], object]], method: str) -> None:
     """Run the callbacks of a call that has ended in another thread."""
     try:
-        executor.submit(run_callbacks, callbacks, method)
+        submit_from_loop(executor, run_callbacks, callbacks, method)
     except RuntimeError:  # the program is exiting, and may wait for a handler that only a callback ends
         with suppress(RuntimeError):
             Thread(target=run_callbacks, args=(callbacks, method), daemon=True).start()

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import anyio.to_thread
 from anyio.lowlevel import RunVar
 
-from orbit_net._base.aio.backend import loop_caller
+from orbit_net._base.aio.backend import loop_caller, running_loop
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from concurrent.futures import Executor
+    from contextlib import AbstractContextManager
 
 Result = TypeVar("Result")
 
@@ -24,6 +26,18 @@ _FINISH_TIMEOUT: Final = 10.0
 _slots: Final[RunVar[anyio.Semaphore]] = RunVar("slots")
 has_own_executor: Final[RunVar[bool]] = RunVar("has_own_executor", False)
 """Whether the running event loop and its default executor are those of the blocking API."""
+green_loops: Final[dict[object, Callable[[], AbstractContextManager[None]]]] = {}
+"""The blocking API's event loops that run in a greenlet, each with a block that hides it from the other greenlets."""
+
+
+def submit_from_loop(executor: Executor, function: Callable[..., object], *args: object) -> None:
+    """Submit a job. Under gevent or eventlet, a new worker runs it before ``submit`` returns, on the same thread."""
+    hidden = green_loops.get(running_loop()) if green_loops else None
+    if hidden is None:
+        executor.submit(function, *args)
+    else:
+        with hidden():
+            executor.submit(function, *args)
 
 
 def run_lookup(function: Callable[[], Result]) -> Result:

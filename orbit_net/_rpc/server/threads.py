@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.threads import submit_from_loop
 from orbit_net._rpc.call_variables import handled_call, inherited_deadline
 from orbit_net._rpc.overload.thread_queue import ThreadTicket
 from orbit_net.errors import LocalProtocolError
@@ -107,7 +108,7 @@ class HandlerThread:
             executor = self._open[0]._call_state.context.threads.executor()
         try:
             try:
-                executor.submit(copy_context().run, self._work)
+                submit_from_loop(executor, copy_context().run, self._work)
             except RuntimeError as refusal:
                 raise GRPCError(Status.UNAVAILABLE, "the server's thread pool accepts no more calls") from refusal
             while True:

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
-from orbit_net._base.aio.threads import has_own_executor, run_lookup
+from orbit_net._base.aio.threads import green_loops, has_own_executor, run_lookup
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._base.fork import notice_fork
 from orbit_net._rpc.sync.prefork import IdleSelector, is_uwsgi_master
@@ -151,9 +151,13 @@ class Threads:
             anyio.run(with_executor, backend_options={"loop_factory": factory})
             return
         outer = _LoopState()
+        loop = None
         try:
-            anyio.run(with_executor, backend_options={"loop_factory": lambda: self._green_loop(outer)})
+            loop = self._green_loop(outer)
+            green_loops[loop] = outer.restored
+            anyio.run(with_executor, backend_options={"loop_factory": lambda: loop})
         finally:
+            green_loops.pop(loop, None)
             outer.restore()
 
     def freeze(self) -> None:

@@ -77,3 +77,33 @@ def test_tls_works_with_a_patched_ssl_module(library, order, site):
     with sync.Server([Echo()], codec=RawCodec(), tls=site.for_server()) as server:
         [target] = server.listen("127.0.0.1:0")
         assert output_of(program, target, str(site.for_client().ca), warnings="ignore") == ["secure", "secure"]
+
+
+SERVER = """
+from concurrent.futures import ThreadPoolExecutor
+from queue import Queue
+from orbit_net import grpcio
+
+def chat(requests, context):
+    context.add_callback(lambda: results.put(channel.unary_unary("/a.B/Echo")(b"callback", timeout=20)))
+    yield from requests
+
+results = Queue()
+methods = {
+    "Chat": grpcio.stream_stream_rpc_method_handler(chat),
+    "Echo": grpcio.unary_unary_rpc_method_handler(lambda request, _: request),
+}
+server = grpcio.server(ThreadPoolExecutor(4), [grpcio.method_handlers_generic_handler("a.B", methods)])
+port = server.add_insecure_port("127.0.0.1:0")
+server.start()
+with grpcio.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+    for reply in channel.stream_stream("/a.B/Chat")(iter([b"one", b"two"]), timeout=20):
+        print(reply.decode())
+    print(results.get(timeout=20).decode())
+server.stop(None).wait()
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_handler_and_callback_in_a_new_greenlet_may_block(library):
+    assert output_of(PATCH[library] + SERVER, warnings="ignore") == ["one", "two", "callback"]
