@@ -89,10 +89,12 @@ class RunningCalls:
     async def _wait_while_serving(self) -> None:
         self._awaited = set(self._independent_calls())
         finite = set(filter(_is_finite, self._awaited))
-        await _wait_while(self._independent_calls, _ENDLESS_WAIT)
-        if self._has_peers() and finite.intersection(self._independent_calls()):
+        try:
+            await _wait_while(self._independent_calls, _ENDLESS_WAIT)
+        finally:  # a short drain.calls cancels the wait
             # A call may relay a long poll of a peer, whose server drains only after this wait. It needs its time then.
-            self._awaited.clear()
+            if self._has_peers() and finite.intersection(self._independent_calls()):
+                self._awaited.clear()
         # Handing over to peers is quick, but a notice uses up the time that the default limits leave for it.
         is_time_short = self._has_hooks() or (self._has_peers() and self._parts.config.drain.notice > 0)
         limit = _FINITE_WAIT - _ENDLESS_WAIT if is_time_short else inf

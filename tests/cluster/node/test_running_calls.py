@@ -239,14 +239,15 @@ async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_
         await within(5, lambda: desk.results == ["work", "drain"])
 
 
-async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running):
+@pytest.mark.parametrize("grace", [5, 10])
+async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running, grace):
     class RelayingDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
             note = await stream.recv_message()
             if note.service == "relay":
                 await self.call(cluster.address("b"), "Unary", "poll")
-                await anyio.sleep(6)
+                await anyio.sleep(0.6 * grace)
             else:
                 await within(60, lambda: stream.draining)
             await stream.send_message(note)
@@ -256,7 +257,7 @@ async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole
 
         def with_short_drain(name, keys):
             config = plain(name, keys)
-            return replace(config, drain=replace(config.drain, calls=10))
+            return replace(config, drain=replace(config.drain, calls=grace))
 
         cluster._config = with_short_drain
 
