@@ -69,6 +69,9 @@ class RunningCalls:
                     tasks.start_soon(self._report_drain)
                     await self._wait_while_serving()
                 tasks.cancel_scope.cancel()
+        # A call may relay a long poll of a peer, whose server drains only after this wait. It needs its time then.
+        if self._awaited.intersection(self._calls()) and await self._is_peer_draining():
+            self._awaited.clear()
 
     async def finish(self, grace: float, rest: float) -> None:
         """Drain the server within ``grace`` seconds. The calls that :meth:`wait` has waited for need only ``rest``."""
@@ -89,12 +92,7 @@ class RunningCalls:
     async def _wait_while_serving(self) -> None:
         self._awaited = set(self._independent_calls())
         finite = set(filter(_is_finite, self._awaited))
-        try:
-            await _wait_while(self._independent_calls, _ENDLESS_WAIT)
-        finally:  # a short drain.calls cancels the wait
-            # A call may relay a long poll of a peer, whose server drains only after this wait. It needs its time then.
-            if self._has_peers() and finite.intersection(self._independent_calls()):
-                self._awaited.clear()
+        await _wait_while(self._independent_calls, _ENDLESS_WAIT)
         # Handing over to peers is quick, but a notice uses up the time that the default limits leave for it.
         is_time_short = self._has_hooks() or (self._has_peers() and self._parts.config.drain.notice > 0)
         limit = _FINITE_WAIT - _ENDLESS_WAIT if is_time_short else inf
@@ -137,6 +135,10 @@ class RunningCalls:
             return True
         # A hook may call the node's own services. A handler that awaits the shutdown resumes when the server drains.
         return self._has_hooks() or bool(self._server._closers)
+
+    async def _is_peer_draining(self) -> bool:
+        reports = await peer_progress(self._parts)
+        return any(report.phase is NodePhase.DRAINING for report in reports.values())
 
     async def _can_peers_take_all(self) -> bool:
         parts = self._parts

@@ -239,8 +239,8 @@ async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_
         await within(5, lambda: desk.results == ["work", "drain"])
 
 
-@pytest.mark.parametrize("grace", [5, 10])
-async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running, grace):
+@pytest.mark.parametrize(("method", "grace"), [("Unary", 5), ("Unary", 10), ("Stream", 10)])
+async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running, method, grace):
     class RelayingDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
@@ -263,11 +263,20 @@ async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole
 
     desk = RelayingDesk()
     async with running("ab", "static", services=[desk], prepare=prepare) as cluster:
-        await start_call(cluster, desk, "Unary", "relay")
+        await start_call(cluster, desk, method, "relay")
         await within(5, lambda: desk.started == 2)
         cluster["b"].leave()
         await cluster["a"].drain()
         await within(5, lambda: desk.results == ["poll", "relay"])
+
+
+async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
+    desk = Desk()
+    async with running("ab", "etcd", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "inf")
+        with anyio.fail_after(cluster["a"].config.drain.calls + 5):
+            await cluster["a"].drain()
+        assert not desk.results
 
 
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
