@@ -107,3 +107,35 @@ server.stop(None).wait()
 @pytest.mark.parametrize("library", PATCH)
 def test_handler_and_callback_in_a_new_greenlet_may_block(library):
     assert output_of(PATCH[library] + SERVER, warnings="ignore") == ["one", "two", "callback"]
+
+
+PEM_IN_PIPE = """
+import os, time
+from orbit_net._rpc.transport.security.memory_file import memory_file
+
+time.sleep(0)  # starts the hub
+vars(os).pop("memfd_create", None)  # as on macOS
+with memory_file(b"key") as path, open(path) as file:
+    print(file.read())
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_pem_in_memory_can_be_read_to_its_end(library):
+    assert output_of(PATCH[library] + PEM_IN_PIPE, warnings="ignore") == ["key"]
+
+
+NATIVE_SNI = """
+import _ssl, ssl
+from orbit_net._rpc.transport.security.credentials import _ReadyContext
+
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+native = _ssl._SSLContext.sni_callback  # gevent's own property does not work with memory BIOs
+native.__set__(context, print)
+_ReadyContext(context, server=True)._offer(("h2",))
+print(native.__get__(context) is print)
+"""
+
+
+def test_sni_callback_does_not_get_the_wrapper_of_gevent():
+    assert output_of(PATCH["gevent"] + NATIVE_SNI, warnings="ignore") == ["True"]

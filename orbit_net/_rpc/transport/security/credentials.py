@@ -524,6 +524,8 @@ class _ReadyContext(Credentials):
     def _offer(self, alpn: tuple[str, ...]) -> None:
         # For each connection, as httpx does, which may use the same context.
         self._given.set_alpn_protocols(alpn)
+        if any(base.__module__ == "gevent.ssl" for base in type(self._given).__mro__):
+            return  # its setter of sni_callback adds a wrapper that works only for gevent's sockets
         choose = getattr(self._given, "sni_callback", None) if self._server else None
         if not callable(choose):  # PyPy returns an object that holds the function
             choose = getattr(choose, "callback", None)

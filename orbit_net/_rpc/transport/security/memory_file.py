@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, contextmanager, suppress
+from io import FileIO
 from typing import TYPE_CHECKING
 
 from orbit_net._base.permissions import FILE
@@ -44,11 +45,10 @@ def _anonymous_file(content: bytes, stack: ExitStack) -> str | None:
 def _pipe(content: bytes, stack: ExitStack) -> str | None:
     reading, writing = os.pipe()
     stack.callback(os.close, reading)
-    try:
+    # Not os.close: gevent defers that to its event loop, and OpenSSL would block forever waiting for EOF.
+    with FileIO(writing, "w") as pipe:
         os.set_blocking(writing, False)  # there is no reader yet, so the content has to fit into the pipe's buffer
-        return f"/dev/fd/{reading}" if os.write(writing, content) == len(content) else None
-    finally:
-        os.close(writing)
+        return f"/dev/fd/{reading}" if pipe.write(content) == len(content) else None
 
 
 def _temporary_file(content: bytes, stack: ExitStack) -> str:
