@@ -396,7 +396,9 @@ async def test_retry_reads_the_request_iterable_only_once():
         async def __call__(self, peer):
             await peer.accept()
             frame = await peer.read()
-            await peer.read()
+            first = b""
+            while first != message(b"0") + message(b"1"):  # they come in one frame or in two
+                first += (await peer.read()).data
             await peer.send(peer.headers(frame.stream_id, failure(), end=True))
             stream_id, _, body = await peer.request()
             self.seen.append(body)
