@@ -64,8 +64,8 @@ _MAX_OWN_CAS: Final = 10
 
 _accepting: Final[ContextVar[tuple[str, ...]]] = ContextVar("orbit_net_accepting", default=())
 """The ALPN protocols, during a server's handshake with a ready context. Another server may share that context."""
-_own_alpn: Final[WeakKeyDictionary[ssl.SSLContext, bool]] = WeakKeyDictionary()
-"""For each context that SNI has chosen, whether the program had given it ALPN protocols."""
+_given_alpn: Final[WeakKeyDictionary[ssl.SSLContext, tuple[str, ...] | None]] = WeakKeyDictionary()
+"""For each context that SNI has chosen, the ALPN protocols that a server gave it, or None if it had the program's."""
 _KNOWN_ALPN: Final = ("h2", "http/1.1", "http/1.0", "acme-tls/1")
 """The protocols that may share an HTTPS port."""
 
@@ -557,10 +557,12 @@ class _AlpnAfterSni:
         alert: int | None = self._choose(connection, name, first)
         chosen = connection.context
         if chosen is not first and (alpn := _accepting.get()):
-            if chosen not in _own_alpn:
-                _own_alpn[chosen] = _has_alpn(chosen)
-            if not _own_alpn[chosen]:  # a website that shares the context may depend on the program's list
+            if chosen not in _given_alpn:
+                _given_alpn[chosen] = None if _has_alpn(chosen) else ()
+            # A website that shares the context may depend on the program's list, also on one that is set later.
+            if _given_alpn[chosen] not in (None, alpn):
                 chosen.set_alpn_protocols(alpn[::-1])  # h2 last, so that the browsers of such a site stay on HTTP/1.1
+                _given_alpn[chosen] = alpn
         return alert
 
 

@@ -168,6 +168,17 @@ async def test_context_chosen_by_sni_keeps_an_alpn_list_without_h2(site, protoco
     assert negotiated(site, first, ["h2", protocol]) == protocol
 
 
+async def test_context_chosen_by_sni_keeps_an_alpn_list_that_is_set_after_its_first_use(site):
+    first, chosen = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    chosen.load_cert_chain(*site.server.write(site.directory).values())
+    first.sni_callback = lambda connection, *_: setattr(connection, "context", chosen)
+    async with serving(first) as (_, target):
+        await call(target, site.for_client(server_name="localhost"))
+        chosen.set_alpn_protocols(["http/1.1", "h2"])
+        await call(target, site.for_client(server_name="localhost"))
+    assert negotiated(site, first, ["h2", "http/1.1"]) == "http/1.1"
+
+
 def negotiated(site, first, protocols):
     browser = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     browser.load_verify_locations(site.ca)
