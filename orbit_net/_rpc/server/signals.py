@@ -160,10 +160,17 @@ def _warn_of_survivors(number: signal.Signals, tasks: list[anyio.TaskInfo], thre
         )
 
 
+def _is_main(thread: threading.Thread) -> bool:
+    """Return whether this is the main thread, for which eventlet's patching leaves two objects."""
+    main = threading.main_thread()
+    # The second one comes from eventlet's copy of the threading module, so its class is a copy too.
+    return thread is main or (type(thread) is not type(main) and type(thread).__name__ == type(main).__name__)
+
+
 def check_thread(what: str) -> None:
     """Raise :class:`ConfigurationError` outside the main thread, the only one that receives signals."""
     thread = threading.current_thread()
-    if thread is not threading.main_thread():
+    if not _is_main(thread):
         raise ConfigurationError(
             f"{what} was called in the thread {thread.name!r}, but only the main thread receives signals"
         )
@@ -178,7 +185,7 @@ def _default_signals() -> tuple[signal.Signals, ...]:
     or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or has chosen to
     ignore it.
     """
-    if threading.current_thread() is not threading.main_thread() or not can_handle_signals():
+    if not _is_main(threading.current_thread()) or not can_handle_signals():
         return ()
     handler = _handler_of(signal.SIGINT)
     if _handler_of(signal.SIGTERM) != signal.SIG_DFL or not is_main_task(handler):
@@ -295,7 +302,7 @@ class SignalWatch:
     def expect_exit(self) -> None:
         """If a stop signal was received, log a warning should tasks or threads keep the process from exiting."""
         if self._received in STOP_SIGNALS:
-            threads = [one for one in threading.enumerate() if not one.daemon and one is not threading.main_thread()]
+            threads = [one for one in threading.enumerate() if not one.daemon and not _is_main(one)]
             # A thread, because the process may also outlive its event loop.
             timer = threading.Timer(
                 _EXIT_TIME, _warn_of_survivors, (self._received, anyio.get_running_tasks(), threads)

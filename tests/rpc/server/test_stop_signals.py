@@ -231,6 +231,7 @@ HEALTHY = {
         "os.write(shared, bytes([signal.SIGTERM])); await anyio.sleep(4)",
     },
     "gevent": {"importing": "from gevent import monkey; monkey.patch_all(aggressive=False, ssl=False)"},
+    "eventlet": {"importing": "import eventlet; eventlet.monkey_patch()"},
     "restores the wakeup fd": {
         "start": "_, mine = os.pipe(); os.set_blocking(mine, False); saved = signal.set_wakeup_fd(mine)",
         "cleanup": "signal.set_wakeup_fd(saved)",
