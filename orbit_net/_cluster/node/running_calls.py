@@ -10,6 +10,11 @@ would fail, so the handlers go first. There are two cases:
   shorter if a supervisor might kill the process before the actors have saved their state or peers have taken over.
 
 A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
+
+In the second case the wait delays ``on_drain`` and ``draining``, here and on the peers that stop with this node. They
+cannot come earlier, because ``on_deactivate`` may still send to those calls. A handler may in turn depend on such a
+call, as one does that relays a long poll. So while there is one, the wait ends after ``drain.on_drain_delay``. A peer
+reports its calls in the status queries with which it waits for this node.
 """
 
 # ruff: noqa: SLF001 - the server and the actors have no public interface for this
@@ -48,6 +53,8 @@ class RunningCalls:
     def __init__(self, parts: NodeParts, server: Server) -> None:
         self.methods_ended_at = inf
         """When the actor methods had finished that were running or queued at the start of the wait."""
+        self.waited_for_peer = False
+        """Whether a peer was still draining after this node's actors had left."""
         self._parts = parts
         self._server = server
         self._awaited: set[ServerStream[Any, Any]] = set()
@@ -55,6 +62,10 @@ class RunningCalls:
     def may_use_actors(self) -> bool:
         """Return whether there are both calls and actor types."""
         return bool(self._parts.actors.actors.addressable_types and self._calls())
+
+    def has_drain_watchers(self) -> bool:
+        """Return whether any of the calls waits to be notified of the server's drain."""
+        return any(map(_awaits_drain, self._calls()))
 
     async def wait(self, limit: float) -> None:
         """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
@@ -65,13 +76,12 @@ class RunningCalls:
                     tasks.start_soon(self._drain_server)
                     await _wait_while(self._calls, _ENDLESS_WAIT)
                     await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
-                elif not await self._can_peers_take_all():
-                    tasks.start_soon(self._report_drain)
-                    await self._wait_while_serving()
+                else:
+                    tasks.start_soon(self._limit_delay, tasks.cancel_scope)
+                    if not await self._can_peers_take_all():
+                        tasks.start_soon(self._report_drain)
+                        await self._wait_while_serving()
                 tasks.cancel_scope.cancel()
-        # A call may relay a long poll of a peer, whose server drains only after this wait. It needs its time then.
-        if self._awaited.intersection(self._calls()) and await self._is_peer_draining():
-            self._awaited.clear()
 
     async def finish(self, grace: float, rest: float) -> None:
         """Drain the server within ``grace`` seconds. The calls that :meth:`wait` has waited for need only ``rest``."""
@@ -81,13 +91,21 @@ class RunningCalls:
             await _wait_while(lambda: not self._awaited.issuperset(self._calls()), inf)
             await self._server.drain(_DELIVERY)
 
-        # A call that has since begun to wait for the server's drain has had no time to react to it.
-        self._awaited = {call for call in self._awaited if not _awaits_drain(call)}
         async with anyio.create_task_group() as tasks:
-            if self._awaited and rest < grace:
+            if self._awaited and rest < grace and not self._may_depend_on_drain():
                 tasks.start_soon(end_early)
             await self._server.drain(grace)
             tasks.cancel_scope.cancel()
+
+    def _may_depend_on_drain(self) -> bool:
+        """Return whether a call may have spent the wait blocked on a later step of this drain or a peer's."""
+        return self.has_drain_watchers() or self.waited_for_peer or self._parts.actors._service.has_waiting_peer
+
+    async def _limit_delay(self, wait: anyio.CancelScope) -> None:
+        service = self._parts.actors._service
+        await anyio.sleep(self._parts.config.drain.on_drain_delay)
+        await _wait_while(lambda: not (self.has_drain_watchers() or service.delays_peer_calls), inf)
+        wait.cancel()
 
     async def _wait_while_serving(self) -> None:
         self._awaited = set(self._independent_calls())
@@ -135,10 +153,6 @@ class RunningCalls:
             return True
         # A hook may call the node's own services. A handler that awaits the shutdown resumes when the server drains.
         return self._has_hooks() or bool(self._server._closers)
-
-    async def _is_peer_draining(self) -> bool:
-        reports = await peer_progress(self._parts)
-        return any(report.phase is NodePhase.DRAINING for report in reports.values())
 
     async def _can_peers_take_all(self) -> bool:
         parts = self._parts

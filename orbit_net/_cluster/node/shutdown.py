@@ -158,7 +158,9 @@ class Shutdown:
         self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
         started, features = anyio.current_time(), self._parts.features
         while True:
-            statuses = await peer_statuses(self._parts)
+            statuses = await peer_statuses(self._parts, can_wait=not self._calls.has_drain_watchers())
+            if NodeStatus.DRAINING in statuses.values():
+                self._calls.waited_for_peer = True
             # The signals of the peers that need this node may be on their way.
             early = anyio.current_time() < started + _SIGNAL_SKEW and any(one.is_needed(statuses) for one in features)
             if not early and NodeStatus.DRAINING not in statuses.values():

@@ -69,6 +69,19 @@ class Desk:
                 self.results.append((await stream.recv_message()).service)
 
 
+def with_drain(**limits):
+    def prepare(cluster):
+        plain = cluster._config
+
+        def configure(name, keys):
+            config = plain(name, keys)
+            return replace(config, drain=replace(config.drain, **limits))
+
+        cluster._config = configure
+
+    return prepare
+
+
 async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
     for name in hosts:
         cluster[name].register(actor, name="Counter")
@@ -240,7 +253,8 @@ async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_
 
 
 @pytest.mark.parametrize(("method", "grace"), [("Unary", 5), ("Unary", 10), ("Stream", 10)])
-async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running, method, grace):
+@pytest.mark.parametrize("delay", [1, 30])
+async def test_relayed_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running, method, grace, delay):
     class RelayingDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
@@ -252,22 +266,67 @@ async def test_handler_that_relays_a_long_poll_of_a_draining_peer_gets_the_whole
                 await within(60, lambda: stream.draining)
             await stream.send_message(note)
 
-    def prepare(cluster):
-        plain = cluster._config
-
-        def with_short_drain(name, keys):
-            config = plain(name, keys)
-            return replace(config, drain=replace(config.drain, calls=grace))
-
-        cluster._config = with_short_drain
-
     desk = RelayingDesk()
+    prepare = with_drain(calls=grace, on_drain_delay=delay)
     async with running("ab", "static", services=[desk], prepare=prepare) as cluster:
         await start_call(cluster, desk, method, "relay")
         await within(5, lambda: desk.started == 2)
         cluster["b"].leave()
         await cluster["a"].drain()
         await within(5, lambda: desk.results == ["poll", "relay"])
+
+
+class PollRelay(Desk):
+    """Serves a long poll, a call that relays it from ``origin``, and slow work."""
+
+    async def _handle(self, stream):
+        self.started += 1
+        note = await stream.recv_message()
+        if note.service == "relay":
+            await self.call(self.origin, "Unary", "poll")
+        elif note.service == "poll":
+            await within(60, lambda: stream.draining)
+        else:
+            await anyio.sleep(25)
+        await stream.send_message(note)
+
+
+@pytest.mark.parametrize(
+    ("names", "kind", "hosts"), [("a", "raft", "a"), ("ab", "static", "a"), ("ab", "etcd", "ab"), ("abc", "raft", "ab")]
+)
+async def test_relayed_long_poll_ends_promptly_when_all_nodes_stop(running, names, kind, hosts):
+    desk = PollRelay()
+    async with running(names, kind, services=[desk]) as cluster:
+        desk.origin = cluster.address(names[-1])
+        await start_call(cluster, desk, "Unary", "relay", hosts=hosts)
+        await within(5, lambda: desk.started == 2)
+        for node in cluster.values():
+            node.leave()
+        await within(5, lambda: desk.results == ["poll", "relay"])
+
+
+async def test_slow_handler_of_a_peer_that_stops_later_does_not_fail_a_relayed_long_poll(running):
+    desk = PollRelay()
+    async with running("ab", "static", services=[desk]) as cluster:
+        desk.origin = cluster.address("b")
+        await start_call(cluster, desk, "Unary", "relay", hosts="ab")
+        cluster["a"].leave()
+        await anyio.sleep(15)
+        cluster.tasks.start_soon(desk.call, desk.origin, "Unary", "work")
+        await within(5, lambda: desk.started == 3)
+        await cluster["b"].drain()
+        await within(5, lambda: desk.results == ["poll", "relay", "work"])
+
+
+@pytest.mark.parametrize(("limits", "pause"), [({}, 0.5), ({"on_drain_delay": 10}, 8)])
+async def test_handler_beside_a_long_poll_keeps_its_actors_for_on_drain_delay(running, limits, pause):
+    desk = Desk()
+    async with running("a", "static", services=[desk], prepare=with_drain(**limits)) as cluster:
+        await start_call(cluster, desk, "Stream", "drain", actor=Saving)
+        cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", pause)
+        await within(1, lambda: desk.started == 2)
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"]
 
 
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):

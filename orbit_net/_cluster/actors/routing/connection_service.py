@@ -19,7 +19,7 @@ from orbit_net._cluster.actors.links.handshake import DRAINED, INTRODUCES, STAYS
 from orbit_net._cluster.actors.links.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._cluster.actors.links.session import Session
 from orbit_net._cluster.actors.routing.announcement import announcement
-from orbit_net._cluster.auth.member_gate import MemberGate, check_authorized, check_claim
+from orbit_net._cluster.auth.member_gate import MemberGate, check_authorized, check_claim, is_member
 from orbit_net.errors import DecodeError
 from orbit_net.model import (
     AddressableReferenceConverter,
@@ -59,6 +59,8 @@ Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
 
 _log = logging.getLogger("orbit_net.messaging")
 
+CAN_WAIT: Final = "orbit-can-wait"
+"""The metadata key in the status query of a draining peer on which no call waits for the drain. Older nodes omit it."""
 _EXPOSED: Final = "they may invoke any actor"
 _NODE_EXPOSED: Final = "they can invoke any actor and, by claiming a node's ID, redirect actor lookups"
 
@@ -222,6 +224,8 @@ class NodeService(OrbitConnectionService):
         if security is None:
             self.exposed = _NODE_EXPOSED
         self._gate = MemberGate(node_id, directory.knows, security)
+        self._any_node = MemberGate(node_id, lambda _: True, security)
+        """Also admits a draining peer that has left the directory."""
         self._directory = directory
         self._receive = receive
         self._status = status
@@ -235,6 +239,10 @@ class NodeService(OrbitConnectionService):
 
         Their queries have a source and no actors. Those that affect routing get the actual status.
         """
+        self.has_waiting_peer = False
+        """Whether a node has sent such a query since then."""
+        self.delays_peer_calls = False
+        """Whether one of those queries lacked :data:`CAN_WAIT`."""
         self.report_reach: ReportReach | None = None
         """Responds to a member's reachability query, and returns None for any other caller."""
 
@@ -253,21 +261,28 @@ class NodeService(OrbitConnectionService):
             if report is not None:
                 own, status = NodeIdConverter.to_proto(self._node_id), NodeStatusConverter.to_proto(self._status())
                 return ConnectionInfoResponseProto(node_id=own, status=status, reach=report)
-        is_member = check_claim(self._gate, call, source)
+        from_member = check_claim(self._gate, call, source)
         if announced is not None and check_claim(self._gate, call, announced[0]):  # ignore those of clients
             await self._on_announcement(*announced)
-        elif not is_member:
+        elif not from_member:
             check_authorized(self._gate, call)
         info = await super().get_connection_info(request)
         own_status = self._status()
         if self.is_leaving and own_status is NodeStatus.ACTIVE and source is not None and not activating:
             own_status = NodeStatus.DRAINING
+            if not request.waits:
+                self._record_waiting_peer(call, source)
         info.status = NodeStatusConverter.to_proto(own_status)
         if source is not None and activating and announced is None:
-            info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=is_member)
-        if request.waits and is_member:
+            info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=from_member)
+        if request.waits and from_member:
             info.waits = self._deadlocks.report()
         return info
+
+    def _record_waiting_peer(self, call: ServerStream[Any, Any], source: NodeId) -> None:
+        if is_member(self._any_node, call.peer, source):
+            self.has_waiting_peer = True
+            self.delays_peer_calls |= CAN_WAIT not in call.metadata
 
     async def _on_announcement(self, node_id: NodeId, status: NodeStatus) -> None:
         if self._directory.leased:
