@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import signal
 import socket
+import sys
 import threading
 from collections import deque
 from contextlib import closing, suppress
@@ -160,17 +161,22 @@ def _warn_of_survivors(number: signal.Signals, tasks: list[anyio.TaskInfo], thre
         )
 
 
-def _is_main(thread: threading.Thread) -> bool:
-    """Return whether this is the main thread, for which eventlet's patching leaves two objects."""
+def _in_main_thread() -> bool:
+    """Return whether the caller runs in the main thread, and not in a green thread of it."""
+    thread = threading.current_thread()
     main = threading.main_thread()
-    # The second one comes from eventlet's copy of the threading module, so its class is a copy too.
-    return thread is main or (type(thread) is not type(main) and type(thread).__name__ == type(main).__name__)
+    if thread is main:
+        return True
+    # eventlet's copy of the threading module has its own object for the main thread, which bare greenlets get too.
+    is_copy = type(thread) is not type(main) and type(thread).__name__ == type(main).__name__
+    greenlet = sys.modules.get("greenlet")
+    return is_copy and greenlet is not None and greenlet.getcurrent().parent is None
 
 
 def check_thread(what: str) -> None:
     """Raise :class:`ConfigurationError` outside the main thread, the only one that receives signals."""
     thread = threading.current_thread()
-    if not _is_main(thread):
+    if not _in_main_thread():
         raise ConfigurationError(
             f"{what} was called in the thread {thread.name!r}, but only the main thread receives signals"
         )
@@ -185,7 +191,7 @@ def _default_signals() -> tuple[signal.Signals, ...]:
     or ignores SIGTERM manages its own shutdown. SIGINT is left alone if the program handles it or has chosen to
     ignore it.
     """
-    if not _is_main(threading.current_thread()) or not can_handle_signals():
+    if not _in_main_thread() or not can_handle_signals():
         return ()
     handler = _handler_of(signal.SIGINT)
     if _handler_of(signal.SIGTERM) != signal.SIG_DFL or not is_main_task(handler):
@@ -302,7 +308,8 @@ class SignalWatch:
     def expect_exit(self) -> None:
         """If a stop signal was received, log a warning should tasks or threads keep the process from exiting."""
         if self._received in STOP_SIGNALS:
-            threads = [one for one in threading.enumerate() if not one.daemon and not _is_main(one)]
+            main = (threading.main_thread(), threading.current_thread())  # they differ under eventlet
+            threads = [one for one in threading.enumerate() if not one.daemon and one not in main]
             # A thread, because the process may also outlive its event loop.
             timer = threading.Timer(
                 _EXIT_TIME, _warn_of_survivors, (self._received, anyio.get_running_tasks(), threads)

@@ -139,3 +139,26 @@ print(native.__get__(context) is print)
 
 def test_sni_callback_does_not_get_the_wrapper_of_gevent():
     assert output_of(PATCH["gevent"] + NATIVE_SNI, warnings="ignore") == ["True"]
+
+
+SERVER_IN_GREENLET = """
+import asyncio, signal
+from orbit_net.server import Server
+
+async def main():
+    async def report():
+        print(signal.getsignal(signal.SIGTERM) == signal.SIG_DFL)
+        server.close()
+
+    async with Server([]) as server:
+        await server.serve("127.0.0.1:0", background=[report])
+
+pool = Pool()
+pool.spawn_n(asyncio.run, main())
+pool.waitall()
+asyncio.run(main())
+"""
+
+
+def test_server_under_eventlet_handles_sigterm_only_in_the_main_greenlet():
+    assert output_of(PATCH["eventlet"] + SERVER_IN_GREENLET, warnings="ignore") == ["True", "False"]
