@@ -21,6 +21,7 @@ reports its calls in the status queries with which it waits for this node.
 
 from __future__ import annotations
 
+import logging
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.server import Server, ServerStream
+
+_log: Final = logging.getLogger("orbit_net.node")
 
 _POLL: Final = 0.05
 """Seconds between two checks of the calls. A notification would add work to every call."""
@@ -105,6 +108,14 @@ class RunningCalls:
         service = self._parts.actors._service
         await anyio.sleep(self._parts.config.drain.on_drain_delay)
         await _wait_while(lambda: not (self.has_drain_watchers() or service.delays_peer_calls), inf)
+        if running := self._awaited.intersection(self._independent_calls()):
+            _log.warning(
+                "%s is shutting down: its actors leave before %d of its handlers have finished, because other calls "
+                "wait for the drain; raise drain.on_drain_delay if those handlers use actors",
+                self._parts.node_id,
+                len(running),
+                extra={"node": str(self._parts.node_id)},
+            )
         wait.cancel()
 
     async def _wait_while_serving(self) -> None:

@@ -329,6 +329,16 @@ async def test_handler_beside_a_long_poll_keeps_its_actors_for_on_drain_delay(ru
         assert desk.results == ["2 1"]
 
 
+async def test_node_warns_if_a_long_poll_ends_its_wait_for_a_handler(running, caplog):
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Stream", "drain", actor=Saving)
+        cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", 4)
+        await within(1, lambda: desk.started == 2)
+        await cluster["a"].drain()
+    assert caplog.text.count("raise drain.on_drain_delay") == 1
+
+
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
     desk = Desk()
     async with running("ab", "etcd", services=[desk]) as cluster:
