@@ -400,7 +400,10 @@ class DurableRunner:
         """Run a re-entrant method on a copy of the last saved state."""
         storage, header = self._storage, turn.note.header
         # Under a lock, the transaction may have been committed and acknowledged already.
-        snapshot = storage.snapshot if storage.trusted and self._locks.lock is None else await storage.load()
+        is_cached = storage.trusted and self._locks.lock is None
+        if header.transaction and storage.may_be_swept:
+            is_cached = False  # an old version aborts every attempt, and without a lock this actor never learns of it
+        snapshot = storage.snapshot if is_cached else await storage.load()
         if not isinstance(snapshot, Snapshot):
             self._activation.wake()
             return snapshot

@@ -93,6 +93,11 @@ class Storage:
         self._trusted_until: int | None = None
         """For a record with receipts of deleted state, the time from which the :mod:`sweeper` may write it."""
 
+    @property
+    def may_be_swept(self) -> bool:
+        """Whether a trusted snapshot's version can be outdated, whatever the clock of the node that sweeps."""
+        return self._trusted_until is not None
+
     def is_current(self, loads: int) -> bool:
         """Return whether the snapshot serves a call that arrived when :attr:`loads` had this value."""
         if self._trusted_until is not None and self._host.now() >= self._trusted_until:

@@ -15,7 +15,7 @@ from orbit_net._cluster.actors.durable.records.receipts import Receipts, read_re
 from orbit_net._cluster.actors.durable.turns import repair
 from orbit_net._cluster.actors.reply_to import SAVE_IN_DOUBT
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, Write
-from orbit_net.actors import Actor
+from orbit_net.actors import Actor, reentrant, transactional
 from orbit_net.errors import StorageError
 from orbit_net.testing import ActorCluster, virtual_time
 from support.wallets import ScriptedStore
@@ -318,6 +318,31 @@ async def test_actor_that_stays_active_does_not_notice_the_sweep():
         assert "-" in store.document("Order/o")["slots"]["receipts"]
         await order.ship("elsewhere")
         assert await order.count_runs() == 2
+
+
+class Copier(Order):
+    @reentrant
+    async def read(self) -> str:
+        return self.state.address
+
+    @transactional
+    async def copy(self) -> tuple[str, int]:
+        self.runs += 1
+        self.state.address = await self.actor(Copier, "source").read()
+        return self.state.address, self.runs
+
+
+@pytest.mark.parametrize("hours", [0, 26], ids=["clock ahead", "on time"])
+@pytest.mark.parametrize(("deletion", "address"), [("forget", ""), ("close", "closed")])
+async def test_transaction_with_a_reentrant_read_of_a_swept_actor_commits_in_one_attempt(hours, deletion, address):
+    store = ScriptedStore()
+    async with sweeping(store, Copier) as cluster:
+        await cluster.actor(Copier, "source", idempotency_key="first").ship(SECRET)
+        await getattr(cluster.actor(Copier, "source"), deletion)()
+        await anyio.sleep(hours * HOUR)
+        await sweeper.sweep(store, lambda: LATER + HOUR * 1_000)
+        assert not has_secret(store)
+        assert await cluster.actor(Copier, "target").copy() == (address, 1)
 
 
 @pytest.mark.parametrize("lead", [0, 3 * 24 * HOUR * 1_000])
