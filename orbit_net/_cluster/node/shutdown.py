@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._rpc.server.background import Job
+    from orbit_net.model import NodeId
     from orbit_net.server import Server
 
 
@@ -61,6 +62,8 @@ class Shutdown:
             with anyio.CancelScope() as self._scope:
                 if self._is_aborted:  # a second signal may arrive before this task starts
                     return
+                service = self._parts.actors._service  # noqa: SLF001 - not public
+                service.last_peers = self._members()
                 noticed = anyio.current_time() + limits.notice
                 for warning in await drain_warnings(self._parts):
                     node = self._parts.node_id
@@ -69,7 +72,7 @@ class Shutdown:
                     await self._step("notice", inf, lambda: anyio.sleep_until(noticed))
                 if self.jobs:
                     await self._step("jobs", self._server.settings.cleanup_timeout, self._end_jobs)
-                self._parts.actors._service.is_leaving = True  # noqa: SLF001 - not public
+                service.is_leaving = True
                 waited, used_by_calls = await self._wait_for_handlers()
                 self._parts.actors.status = NodeStatus.DRAINING
                 for feature in self._parts.features:
@@ -78,6 +81,11 @@ class Shutdown:
                 await self._end_actors_and_calls(waited, used_by_calls)
         finally:
             self._readiness.enter(Stage.GONE)
+
+    def _members(self) -> set[NodeId]:
+        members = self._parts.members
+        registered = {info.id for info in self._parts.directory.nodes}
+        return registered.union(filter(members.is_member, members.addresses()))
 
     async def _wait_for_handlers(self) -> tuple[float, float]:
         """Let the handlers that depend on this node's actors finish.

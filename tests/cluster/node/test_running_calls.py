@@ -10,8 +10,12 @@ from grpclib.const import Cardinality, Handler
 from orbit_net.actors import reentrant
 from orbit_net.client import Channel
 from orbit_net.errors import OrbitError
+from orbit_net.model import NodeIdConverter
 from orbit_net.node import current_node
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Note
+from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from orbit_net.security import ClusterSecret, ClusterSecurity
 from support.firewalled_cluster import running, within
 
 __all__ = ["running"]
@@ -346,6 +350,34 @@ async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(r
         with anyio.fail_after(cluster["a"].config.drain.calls + 5):
             await cluster["a"].drain()
         assert not desk.results
+
+
+@pytest.mark.parametrize("kind", ["etcd", "raft"])
+@pytest.mark.parametrize("denies", [False, True])
+async def test_peer_that_has_left_the_directory_waits_for_the_handlers_of_another(running, kind, denies):
+    def authorize(call):
+        return "no token" if denies and call.method.endswith("GetConnectionInfo") else None
+
+    def prepare(cluster):
+        plain = cluster._config
+        security = ClusterSecurity(secret=ClusterSecret("a secret of a cluster"), authorize=authorize)
+        cluster._config = lambda name, keys: replace(plain(name, keys), security=security)
+
+    desk = Desk()
+    async with running("ab", kind, services=[desk], prepare=prepare) as cluster:
+        await start_call(cluster, desk, "Unary", 15)
+        cluster["a"].leave()
+        await anyio.sleep(0.5)
+        cluster["b"].leave()
+        await anyio.sleep(10)
+        assert cluster["b"].stage.name == "LEAVING"
+        if denies:
+            claim = ConnectionInfoRequestProto(source=NodeIdConverter.to_proto(cluster["b"].config.node_id))
+            async with Channel(cluster.address("a")) as client:
+                with pytest.raises(OrbitError, match="PERMISSION_DENIED"):
+                    await ConnectionServiceStub(client).get_connection_info(claim)
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"]
 
 
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):

@@ -243,6 +243,8 @@ class NodeService(OrbitConnectionService):
         """Whether a node has sent such a query since then."""
         self.delays_peer_calls = False
         """Whether one of those queries lacked :data:`CAN_WAIT`."""
+        self.last_peers: set[NodeId] = set()
+        """The members at the start of the shutdown. ``authorize`` does not deny their queries once they have left."""
         self.report_reach: ReportReach | None = None
         """Responds to a member's reachability query, and returns None for any other caller."""
 
@@ -262,16 +264,19 @@ class NodeService(OrbitConnectionService):
                 own, status = NodeIdConverter.to_proto(self._node_id), NodeStatusConverter.to_proto(self._status())
                 return ConnectionInfoResponseProto(node_id=own, status=status, reach=report)
         from_member = check_claim(self._gate, call, source)
+        is_status_query = not (activating or request.waits or request.reach is not None)
+        is_waiting_peer = self.is_leaving and is_status_query and self._is_node(call, source)
         if announced is not None and check_claim(self._gate, call, announced[0]):  # ignore those of clients
             await self._on_announcement(*announced)
-        elif not from_member:
+        elif not from_member and not (is_waiting_peer and source in self.last_peers):
             check_authorized(self._gate, call)
         info = await super().get_connection_info(request)
         own_status = self._status()
         if self.is_leaving and own_status is NodeStatus.ACTIVE and source is not None and not activating:
             own_status = NodeStatus.DRAINING
-            if not request.waits:
-                self._record_waiting_peer(call, source)
+            if is_waiting_peer:
+                self.has_waiting_peer = True
+                self.delays_peer_calls |= CAN_WAIT not in call.metadata
         info.status = NodeStatusConverter.to_proto(own_status)
         if source is not None and activating and announced is None:
             info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=from_member)
@@ -279,10 +284,8 @@ class NodeService(OrbitConnectionService):
             info.waits = self._deadlocks.report()
         return info
 
-    def _record_waiting_peer(self, call: ServerStream[Any, Any], source: NodeId) -> None:
-        if is_member(self._any_node, call.peer, source):
-            self.has_waiting_peer = True
-            self.delays_peer_calls |= CAN_WAIT not in call.metadata
+    def _is_node(self, call: ServerStream[Any, Any], source: NodeId | None) -> bool:
+        return source is not None and is_member(self._any_node, call.peer, source)
 
     async def _on_announcement(self, node_id: NodeId, status: NodeStatus) -> None:
         if self._directory.leased:
