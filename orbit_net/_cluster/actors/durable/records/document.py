@@ -33,6 +33,7 @@ out. The fields are:
 from __future__ import annotations
 
 from contextlib import contextmanager
+from hashlib import sha256
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -75,12 +76,6 @@ class Document(NamedTuple):
             reminders[name] = reminder
         return Document(self.state, reminders, self.receipts)
 
-    def is_swept_form_of(self, before: Document) -> bool:
-        """Return whether the document is the same as ``before``, except that it may lack receipts."""
-        states = [None if one is None else (one.text, one.tags) for one in (self.state, before.state)]
-        is_same = states[0] == states[1] and self.reminders == before.reminders
-        return is_same and self.receipts.add_nothing_to(before.receipts)
-
     def text(self, schema_version: int) -> str:
         """Return the document as JSON."""
         state, reminders, receipts = self
@@ -96,6 +91,27 @@ class Snapshot(NamedTuple):
     version: int = 0
     fence: int = 0
     document: Document = Document()
+    digest: bytes = b""
+    """The :func:`state_digest` of a loaded record, if a sweep may change that record."""
+
+    def is_swept_form_of(self, before: Snapshot) -> bool:
+        """Return whether the record is the same as ``before``, except that it may lack receipts."""
+        new = self.document
+        old = before.document
+        if before.digest:
+            is_same_state = self.digest == before.digest
+        else:
+            states = [None if one is None else (one.text, one.tags) for one in (new.state, old.state)]
+            is_same_state = states[0] == states[1]
+        return is_same_state and new.reminders == old.reminders and new.receipts.add_nothing_to(old.receipts)
+
+
+def state_digest(stored: Mapping[str, Any]) -> bytes:
+    """Return a hash of the state in a parsed record.
+
+    Upgraded states cannot be compared, because a default or an upgrade step may give a new value each time.
+    """
+    return sha256(ascii([stored.get(name) for name in ("schema", "state", "tags")]).encode()).digest()
 
 
 @contextmanager

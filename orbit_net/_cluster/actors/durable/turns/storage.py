@@ -30,7 +30,13 @@ from orbit_net._cluster.actors.actor_stats import emit_save
 from orbit_net._cluster.actors.durable.encoding.conversion import Mismatch
 from orbit_net._cluster.actors.durable.encoding.state import COMPLETE
 from orbit_net._cluster.actors.durable.records.archive import archive_of, fitted, state_size, with_archive
-from orbit_net._cluster.actors.durable.records.document import ARCHIVED, Snapshot, parse_record, read_document
+from orbit_net._cluster.actors.durable.records.document import (
+    ARCHIVED,
+    Snapshot,
+    parse_record,
+    read_document,
+    state_digest,
+)
 from orbit_net._cluster.actors.durable.schema.guard import cause_of
 from orbit_net._cluster.actors.durable.turns.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._cluster.actors.failure import refusal
@@ -141,7 +147,8 @@ class Storage:
                 if isinstance(archive := await self._read(archive_of(self.actor)), Failure):
                     return archive
                 stored = with_archive(stored, archive)
-            return Snapshot(record.version, record.fence, read_document(stored, self._definition))
+            digest = state_digest(stored) if stored.get("deleted") or self.snapshot.digest else b""
+            return Snapshot(record.version, record.fence, read_document(stored, self._definition), digest)
         except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
             self.broken = True
             _log.error("the stored state of %s cannot be read", reference, exc_info=True)
@@ -308,7 +315,7 @@ class Storage:
         loaded = await self.load()
         if not isinstance(loaded, Snapshot) or loaded.fence != self.snapshot.fence:
             return None
-        return loaded.version if loaded.document.is_swept_form_of(before) else None
+        return loaded.version if loaded.is_swept_form_of(self.snapshot) else None
 
     def _failed(self, reason: str, platform: str) -> InvocationFailure:
         self.broken = True

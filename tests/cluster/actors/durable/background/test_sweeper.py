@@ -2,7 +2,8 @@
 
 import json
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from uuid import UUID, uuid4
 
 import anyio
 import pytest
@@ -203,6 +204,31 @@ async def test_sweep_between_a_read_and_a_save_costs_no_second_run_but_any_other
         await cluster.actor(Order, "o").ship("second")
     assert ("another writer has changed it" in caplog.text) == bool(change)
     assert store.document("Order/o")["state"] == {"address": "second"}
+
+
+@dataclass
+class TrackedBasket(Basket):
+    tracking: UUID = field(default_factory=uuid4)
+
+
+class Tracked(Actor[TrackedBasket]):
+    async def wake(self) -> None:
+        pass
+
+    async def on_deactivate(self) -> None:
+        self.state.address += " left"
+
+
+@pytest.mark.parametrize(("change", "address"), [({}, "new left"), ({"state": {"address": "other"}}, "other")])
+async def test_state_with_a_generated_default_is_saved_after_a_sweep_but_after_no_other_write(change, address):
+    store = ScriptedStore()
+    store.put("Tracked/t", REUSED)
+    async with sweeping(store, Tracked) as cluster:
+        await cluster.actor(Tracked, "t").wake()
+        await sweeper.sweep(store, lambda: LATER)
+        store.put("Tracked/t", store.document("Tracked/t") | change)
+        await cluster._node.drain()
+    assert store.document("Tracked/t")["state"]["address"] == address
 
 
 async def test_save_that_is_repeated_after_a_sweep_still_fits_a_commit(caplog):
