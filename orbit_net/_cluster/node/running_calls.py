@@ -7,14 +7,18 @@ would fail, so the handlers go first. There are two cases:
   its own drain, so that no new call arrives. The actor methods that are running or queued finish before that, because
   they may call the node's own services.
 - Otherwise the server has to stay open. The wait then leaves out the calls that end only with the server. It is
-  shorter if a supervisor might kill the process before the actors have saved their state or peers have taken over.
+  shorter if a supervisor might kill the process before peers have taken over.
 
 A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
 
-In the second case the wait delays ``on_drain`` and ``draining``, here and on the peers that stop with this node. They
-cannot come earlier, because ``on_deactivate`` may still send to those calls. A handler may in turn depend on such a
-call, as one does that relays a long poll. So while there is one, the wait ends after ``drain.on_drain_delay``. A peer
-reports its calls in the status queries with which it waits for this node.
+In the second case the wait delays the application's own shutdown, which can break it:
+
+- ``on_deactivate`` may need a service that stops soon after this node, or the process may be killed first.
+- ``on_drain`` and ``draining`` come after those hooks, here and on the peers that stop with this node. A handler that
+  relays such a call and the drain would wait for each other.
+
+So where either is in use, the wait ends after ``drain.hook_delay``, by default immediately. A peer reports its calls in
+the status queries with which it waits for this node.
 """
 
 # ruff: noqa: SLF001 - the server and the actors have no public interface for this
@@ -33,9 +37,10 @@ from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net.proto.orbit.node import NodePhase
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net.model import NodeId
     from orbit_net.server import Server, ServerStream
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -106,12 +111,13 @@ class RunningCalls:
 
     async def _limit_delay(self, wait: anyio.CancelScope) -> None:
         service = self._parts.actors._service
-        await anyio.sleep(self._parts.config.drain.on_drain_delay)
-        await _wait_while(lambda: not (self.has_drain_watchers() or service.delays_peer_calls), inf)
+        await anyio.sleep(self._parts.config.drain.hook_delay)
+        if not self._has_hooks():
+            await _wait_while(lambda: not (self.has_drain_watchers() or service.delays_peer_calls), inf)
         if running := self._awaited.intersection(self._independent_calls()):
             _log.warning(
-                "%s is shutting down: its actors leave before %d of its handlers have finished, because other calls "
-                "wait for the drain; raise drain.on_drain_delay if those handlers use actors",
+                "%s is shutting down: its actors leave before %d of its handlers have finished, so that on_deactivate "
+                "and on_drain are not delayed; raise drain.hook_delay if those handlers use actors",
                 self._parts.node_id,
                 len(running),
                 extra={"node": str(self._parts.node_id)},
@@ -123,7 +129,7 @@ class RunningCalls:
         finite = set(filter(_is_finite, self._awaited))
         await _wait_while(self._independent_calls, _ENDLESS_WAIT)
         # Handing over to peers is quick, but a notice uses up the time that the default limits leave for it.
-        is_time_short = self._has_hooks() or (self._has_peers() and self._parts.config.drain.notice > 0)
+        is_time_short = self._has_peers() and self._parts.config.drain.notice > 0
         limit = _FINITE_WAIT - _ENDLESS_WAIT if is_time_short else inf
         await _wait_while(lambda: finite.intersection(self._independent_calls()), limit)
 
@@ -133,6 +139,8 @@ class RunningCalls:
 
     async def _report_drain(self) -> None:
         """Make ``draining`` true for the awaited calls, because reading it ends the wait for them."""
+        if self._has_hooks():  # they may have a last message for those calls
+            return
         await self._wait_for_methods()
         for call in self._independent_calls():
             call._call_state.delays_drain = True
@@ -169,11 +177,15 @@ class RunningCalls:
         parts = self._parts
         if parts.placement is not None:  # it may tie single actors to this node
             return False
+        if not self._host_all_types(info.id for info in parts.directory.nodes if info.id != parts.node_id):
+            return False
         reports = await peer_progress(parts)
-        hosted = hosted_types(parts.directory.nodes, None)
-        staying = [peer for peer, report in reports.items() if report.phase is not NodePhase.DRAINING]
-        taken = {name for peer in staying for name in hosted.get(peer, ())}
-        return taken.issuperset(parts.actors.actors.addressable_types)
+        return self._host_all_types(peer for peer, report in reports.items() if report.phase is not NodePhase.DRAINING)
+
+    def _host_all_types(self, peers: Iterable[NodeId]) -> bool:
+        hosted = hosted_types(self._parts.directory.nodes, None)
+        taken = {name for peer in peers for name in hosted.get(peer, ())}
+        return taken.issuperset(self._parts.actors.actors.addressable_types)
 
 
 def _is_stream(call: ServerStream[Any, Any]) -> bool:

@@ -100,7 +100,6 @@ async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
         ("a", "static", Counter, "Unary", 15),
         ("a", "static", Counter, "Stream", 3),
         ("a", "static", Counter, "Stream", "drain"),
-        ("a", "static", Saving, "Unary", 15),
         ("a", "raft", Counter, "Stream", 3),
         ("ab", "etcd", Counter, "Unary", 3),
     ],
@@ -125,7 +124,7 @@ async def test_handler_gets_the_whole_wait_on_a_node_that_keeps_serving(running,
 
 async def test_long_handler_leaves_time_for_on_deactivate(running):
     desk = Desk()
-    async with running("a", "static", services=[desk]) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
         await start_call(cluster, desk, "Unary", 100, actor=Saving)
         cluster["a"].leave()
         await within(24, lambda: cluster["a"].actors.status.name == "STOPPED")
@@ -192,7 +191,7 @@ async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
             await stream.send_message(await stream.recv_message())
 
     desk = PollingDesk()
-    async with running("a", "static", services=[desk]) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
         await start_call(cluster, desk, method, "done", actor=Saving)
         with anyio.fail_after(4):
             await cluster["a"].drain()
@@ -214,7 +213,7 @@ async def test_long_poll_sees_the_drain_in_its_second_check_and_is_not_accepted_
                 await super().call(*arguments)
 
     desk = PollingDesk()
-    async with running("a", "static", services=[desk]) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
         await start_call(cluster, desk, "Unary", "", actor=Saving)
         await cluster["a"].drain()
         assert desk.results == ["1"]
@@ -228,8 +227,8 @@ async def test_handler_that_first_checks_during_the_wait_sees_the_drain(running)
             await stream.send_message(Note(service=str(stream.draining)))
 
     desk = LateDesk()
-    async with running("a", "static", services=[desk]) as cluster:
-        await start_call(cluster, desk, "Unary", "", actor=Saving)
+    async with running("a", "raft", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "")
         await cluster["a"].drain()
         assert desk.results == ["True"]
 
@@ -257,7 +256,7 @@ async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_
 
 
 @pytest.mark.parametrize(("method", "grace"), [("Unary", 5), ("Unary", 10), ("Stream", 10)])
-@pytest.mark.parametrize("delay", [1, 30])
+@pytest.mark.parametrize("delay", [0, 30])
 async def test_relayed_long_poll_of_a_draining_peer_gets_the_whole_grace_period(running, method, grace, delay):
     class RelayingDesk(Desk):
         async def _handle(self, stream):
@@ -271,7 +270,7 @@ async def test_relayed_long_poll_of_a_draining_peer_gets_the_whole_grace_period(
             await stream.send_message(note)
 
     desk = RelayingDesk()
-    prepare = with_drain(calls=grace, on_drain_delay=delay)
+    prepare = with_drain(calls=grace, hook_delay=delay)
     async with running("ab", "static", services=[desk], prepare=prepare) as cluster:
         await start_call(cluster, desk, method, "relay")
         await within(5, lambda: desk.started == 2)
@@ -322,25 +321,67 @@ async def test_slow_handler_of_a_peer_that_stops_later_does_not_fail_a_relayed_l
         await within(5, lambda: desk.results == ["poll", "relay", "work"])
 
 
-@pytest.mark.parametrize(("limits", "pause"), [({}, 0.5), ({"on_drain_delay": 10}, 8)])
-async def test_handler_beside_a_long_poll_keeps_its_actors_for_on_drain_delay(running, limits, pause):
+async def test_running_handler_does_not_delay_on_deactivate_until_a_peer_has_stopped(running):
+    saved = []
+
+    class Cart(Counter):
+        async def on_deactivate(self):
+            saved.append(await cluster["a"].actors.ref("Store", 1).invoke("add"))
+
     desk = Desk()
-    async with running("a", "static", services=[desk], prepare=with_drain(**limits)) as cluster:
-        await start_call(cluster, desk, "Stream", "drain", actor=Saving)
-        cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", pause)
+    async with running("ab", "etcd", services=[desk]) as cluster:
+        cluster["b"].register(Counter, name="Store")
+        await start_call(cluster, desk, "Unary", 6, actor=Cart)
+        await anyio.sleep(1)
+        cluster["a"].leave()
+        await anyio.sleep(0.5)
+        await cluster["b"].drain()
+        assert saved == [1]
+
+
+@pytest.mark.parametrize("delay", [0, 10])
+async def test_call_that_starts_to_poll_during_the_drain_gets_the_message_of_on_deactivate(running, delay):
+    messages = []
+
+    class Announcing(Counter):
+        async def on_deactivate(self):
+            await anyio.sleep(5)
+            messages.append("bye")
+
+    class LateDesk(Desk):
+        async def _handle(self, stream):
+            await current_node().actors.ref("Counter", 1).invoke("add")
+            self.started += 1
+            await anyio.sleep(2)
+            await within(60, lambda: stream.draining)
+            await stream.send_message(Note(service="".join(messages)))
+
+    desk = LateDesk()
+    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=delay)) as cluster:
+        await start_call(cluster, desk, "Unary", "", actor=Announcing)
+        await cluster["a"].drain()
+        assert desk.results == ["bye"]
+
+
+@pytest.mark.parametrize(("kind", "actor"), [("static", Saving), ("raft", Counter)])
+async def test_handler_beside_a_long_poll_keeps_its_actors_for_hook_delay(running, kind, actor):
+    desk = Desk()
+    async with running("a", kind, services=[desk], prepare=with_drain(hook_delay=16)) as cluster:
+        await start_call(cluster, desk, "Stream", "drain", actor=actor)
+        cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", 15)
         await within(1, lambda: desk.started == 2)
         await cluster["a"].drain()
         assert desk.results == ["2 1"]
 
 
-async def test_node_warns_if_a_long_poll_ends_its_wait_for_a_handler(running, caplog):
+async def test_node_warns_if_a_hook_ends_its_wait_for_a_handler(running, caplog):
     desk = Desk()
     async with running("a", "static", services=[desk]) as cluster:
         await start_call(cluster, desk, "Stream", "drain", actor=Saving)
         cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", 4)
         await within(1, lambda: desk.started == 2)
         await cluster["a"].drain()
-    assert caplog.text.count("raise drain.on_drain_delay") == 1
+    assert caplog.text.count("raise drain.hook_delay") == 1
 
 
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
@@ -394,7 +435,7 @@ async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(r
 @pytest.mark.parametrize(("names", "actor", "leave_within"), [("a", Counter, 8), ("a", Saving, 8), ("ab", Saving, 3)])
 async def test_endless_stream_neither_prolongs_the_drain_nor_keeps_unsaved_actors(running, names, actor, leave_within):
     desk = Desk()
-    async with running(names, "static", services=[desk]) as cluster:
+    async with running(names, "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
         await start_call(cluster, desk, "Stream", "inf", actor=actor, hosts=names)
         node = cluster["a"]
         with anyio.fail_after(node.config.drain.calls + 3):

@@ -311,8 +311,8 @@ class DrainLimits(_Section):
     leadership: float = key(Span(), "timeout for transferring Raft leadership", 5.0)
     actors: float = key(Span(), "timeout for actors to finish and move to other nodes", 30.0)
     calls: float = key(Span(), "timeout for open calls to finish", 30.0)
-    on_drain_delay: float = key(
+    hook_delay: float = key(
         Span(zero=True),
-        "how long the actors wait for running handlers while other calls wait to be notified of the drain",
-        1.0,  # enough for most handlers, and no more than a node may wait for its peers' signals anyway
+        "how long running handlers may delay on_deactivate and on_drain, if no peer can take the actors",
+        0.0,
     )
