@@ -169,7 +169,7 @@ class ActorNode(Openable):
             node_id,
             lookup,
             self._router.receive,
-            lambda: self.status,
+            lambda: self._router.status,
             inquiry,
             handover=self._handover,
             deadlocks=self._deadlocks,
@@ -195,7 +195,7 @@ class ActorNode(Openable):
             new_proxy=self.actor,
             settings=lambda: self.settings,
             store=lambda: self.store,
-            is_active=lambda: self.status is NodeStatus.ACTIVE,
+            is_active=lambda: self._router.status is NodeStatus.ACTIVE,
             hosts=self.actors.hosts,
         )
         registry = Registry(access, self._tasks, self._links.timers, self._random, self._router.deliver)
@@ -206,6 +206,8 @@ class ActorNode(Openable):
     @property
     def status(self) -> NodeStatus:
         """The node's status: ACTIVE, DRAINING or STOPPED."""
+        if self._service.is_leaving and self._router.status is NodeStatus.ACTIVE:
+            return NodeStatus.DRAINING  # the drain may be waiting for a handler that polls this
         return self._router.status
 
     @status.setter
@@ -353,7 +355,7 @@ class ActorNode(Openable):
     async def announce(self) -> None:
         """Announce this node's status to the reachable other nodes of a statically configured cluster."""
         timeout = self.settings.connect_timeout
-        await announce(self.node_id, self.status, self.directory, timeout, self._links.channels)
+        await announce(self.node_id, self._router.status, self.directory, timeout, self._links.channels)
 
     async def drain(self) -> None:
         """Leave the cluster gracefully: deactivate all local actors, and forward their invocations to other nodes.

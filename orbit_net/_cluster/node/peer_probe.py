@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import anyio
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._cluster.actors.routing.connection_service import CAN_WAIT
 from orbit_net._cluster.actors.settings import secured
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.store.rules import StoreClaim
@@ -44,17 +43,14 @@ async def peer_progress(parts: NodeParts) -> dict[NodeId, GetReportResponse]:
     return await _from_peers(parts, get_progress)
 
 
-async def peer_statuses(parts: NodeParts, *, can_wait: bool = True) -> dict[NodeId, NodeStatus]:
-    """Return the status of each peer that responds, for a node that is shutting down.
-
-    Unless ``can_wait`` is true, the query shortens the peers' wait for their handlers (:mod:`.running_calls`).
-    """
+async def peer_statuses(parts: NodeParts) -> dict[NodeId, NodeStatus]:
+    """Return the status of each peer that responds."""
     request = ConnectionInfoRequestProto(source=NodeIdConverter.to_proto(parts.node_id))
-    metadata = {CAN_WAIT: "true"} if can_wait else {}
 
     async def status(channel: Channel) -> NodeStatus:
-        info = await ConnectionServiceStub(channel).get_connection_info(request, metadata=metadata)
-        return NodeStatusConverter.from_proto(info.status)
+        return NodeStatusConverter.from_proto(
+            (await ConnectionServiceStub(channel).get_connection_info(request)).status
+        )
 
     return await _from_peers(parts, status)
 

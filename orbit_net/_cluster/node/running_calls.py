@@ -6,19 +6,17 @@ would fail, so the handlers go first. There are two cases:
 - Nothing else needs the server: the node has no peers, Raft, transactions or ``on_deactivate``. The server then starts
   its own drain, so that no new call arrives. The actor methods that are running or queued finish before that, because
   they may call the node's own services.
-- Otherwise the server has to stay open. The wait then leaves out the calls that end only with the server. It is
-  shorter if a supervisor might kill the process before peers have taken over.
+- Otherwise the server has to stay open. The wait then leaves out the calls that end only with the server.
 
 A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
 
-In the second case the wait delays the application's own shutdown, which can break it:
+In the second case the wait delays other parts of the shutdown, which can break an application:
 
 - ``on_deactivate`` may need a service that stops soon after this node, or the process may be killed first.
-- ``on_drain`` and ``draining`` come after those hooks, here and on the peers that stop with this node. A handler that
-  relays such a call and the drain would wait for each other.
+- ``on_drain`` and ``draining`` come after those hooks. A handler that relays such a call would wait for the drain.
+- Peers keep placing actors on this node, and those that stop with it notify their own calls later.
 
-So where either is in use, the wait ends after ``drain.hook_delay``, by default immediately. A peer reports its calls in
-the status queries with which it waits for this node.
+So if any of these applies, the wait ends after ``drain.handlers``, by default immediately.
 """
 
 # ruff: noqa: SLF001 - the server and the actors have no public interface for this
@@ -49,8 +47,6 @@ _POLL: Final = 0.05
 """Seconds between two checks of the calls. A notification would add work to every call."""
 _DELIVERY: Final = 0.5
 """Seconds for the response of the last handler to reach its client: two round trips between continents."""
-_FINITE_WAIT: Final = 20.0
-"""Seconds for unary calls and those with a deadline, if time is short. Kubernetes kills a process after 30 s."""
 _ENDLESS_WAIT: Final = 5.0
 """Seconds for other streams and for later calls, neither of which may ever stop. Docker kills a process after 10 s."""
 
@@ -70,10 +66,6 @@ class RunningCalls:
     def may_use_actors(self) -> bool:
         """Return whether there are both calls and actor types."""
         return bool(self._parts.actors.actors.addressable_types and self._calls())
-
-    def has_drain_watchers(self) -> bool:
-        """Return whether any of the calls waits to be notified of the server's drain."""
-        return any(map(_awaits_drain, self._calls()))
 
     async def wait(self, limit: float) -> None:
         """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
@@ -100,24 +92,22 @@ class RunningCalls:
             await self._server.drain(_DELIVERY)
 
         async with anyio.create_task_group() as tasks:
-            if self._awaited and rest < grace and not self._may_depend_on_drain():
+            if self._awaited and rest < grace and not (self.waited_for_peer or self._is_drain_awaited()):
                 tasks.start_soon(end_early)
             await self._server.drain(grace)
             tasks.cancel_scope.cancel()
 
-    def _may_depend_on_drain(self) -> bool:
-        """Return whether a call may have spent the wait blocked on a later step of this drain or a peer's."""
-        return self.has_drain_watchers() or self.waited_for_peer or self._parts.actors._service.has_waiting_peer
+    def _is_drain_awaited(self) -> bool:
+        """Return whether a call or a stopping peer waits for this drain. A handler may in turn wait for either."""
+        return any(map(_awaits_drain, self._calls())) or self._parts.actors._service.has_waiting_peer
 
     async def _limit_delay(self, wait: anyio.CancelScope) -> None:
-        service = self._parts.actors._service
-        await anyio.sleep(self._parts.config.drain.hook_delay)
-        if not self._has_hooks():
-            await _wait_while(lambda: not (self.has_drain_watchers() or service.delays_peer_calls), inf)
+        await anyio.sleep(self._parts.config.drain.handlers)
+        await _wait_while(lambda: not (self._has_hooks() or self._has_peers() or self._is_drain_awaited()), inf)
         if running := self._awaited.intersection(self._independent_calls()):
             _log.warning(
-                "%s is shutting down: its actors leave before %d of its handlers have finished, so that on_deactivate "
-                "and on_drain are not delayed; raise drain.hook_delay if those handlers use actors",
+                "%s is shutting down: its actors leave before %d of its handlers have finished; "
+                "raise drain.handlers if those handlers use actors",
                 self._parts.node_id,
                 len(running),
                 extra={"node": str(self._parts.node_id)},
@@ -128,10 +118,7 @@ class RunningCalls:
         self._awaited = set(self._independent_calls())
         finite = set(filter(_is_finite, self._awaited))
         await _wait_while(self._independent_calls, _ENDLESS_WAIT)
-        # Handing over to peers is quick, but a notice uses up the time that the default limits leave for it.
-        is_time_short = self._has_peers() and self._parts.config.drain.notice > 0
-        limit = _FINITE_WAIT - _ENDLESS_WAIT if is_time_short else inf
-        await _wait_while(lambda: finite.intersection(self._independent_calls()), limit)
+        await _wait_while(lambda: finite.intersection(self._independent_calls()), inf)
 
     async def _drain_server(self) -> None:
         await self._wait_for_methods()
@@ -139,9 +126,9 @@ class RunningCalls:
 
     async def _report_drain(self) -> None:
         """Make ``draining`` true for the awaited calls, because reading it ends the wait for them."""
-        if self._has_hooks():  # they may have a last message for those calls
-            return
         await self._wait_for_methods()
+        if self._has_hooks() or self._has_peers():  # an on_deactivate may have a last message for those calls
+            return
         for call in self._independent_calls():
             call._call_state.delays_drain = True
 

@@ -166,7 +166,7 @@ class Shutdown:
         self._parts.actors.status = NodeStatus.STOPPED  # also after a failed drain: peers must not wait for this node
         started, features = anyio.current_time(), self._parts.features
         while True:
-            statuses = await peer_statuses(self._parts, can_wait=not self._calls.has_drain_watchers())
+            statuses = await peer_statuses(self._parts)
             if NodeStatus.DRAINING in statuses.values():
                 self._calls.waited_for_peer = True
             # The signals of the peers that need this node may be on their way.

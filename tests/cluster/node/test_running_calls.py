@@ -101,7 +101,6 @@ async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
         ("a", "static", Counter, "Stream", 3),
         ("a", "static", Counter, "Stream", "drain"),
         ("a", "raft", Counter, "Stream", 3),
-        ("ab", "etcd", Counter, "Unary", 3),
     ],
 )
 async def test_running_handler_keeps_its_actors_and_activates_new_ones(running, names, kind, actor, method, pause):
@@ -116,7 +115,7 @@ async def test_running_handler_keeps_its_actors_and_activates_new_ones(running, 
 @pytest.mark.parametrize(("names", "kind"), [("a", "raft"), ("ab", "etcd")])
 async def test_handler_gets_the_whole_wait_on_a_node_that_keeps_serving(running, names, kind):
     desk = Desk()
-    async with running(names, kind, services=[desk]) as cluster:
+    async with running(names, kind, services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", 24)
         await cluster["a"].drain()
         assert desk.results == ["2 1"]
@@ -124,7 +123,7 @@ async def test_handler_gets_the_whole_wait_on_a_node_that_keeps_serving(running,
 
 async def test_long_handler_leaves_time_for_on_deactivate(running):
     desk = Desk()
-    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
         await start_call(cluster, desk, "Unary", 100, actor=Saving)
         cluster["a"].leave()
         await within(24, lambda: cluster["a"].actors.status.name == "STOPPED")
@@ -191,7 +190,7 @@ async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
             await stream.send_message(await stream.recv_message())
 
     desk = PollingDesk()
-    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
         await start_call(cluster, desk, method, "done", actor=Saving)
         with anyio.fail_after(4):
             await cluster["a"].drain()
@@ -213,7 +212,7 @@ async def test_long_poll_sees_the_drain_in_its_second_check_and_is_not_accepted_
                 await super().call(*arguments)
 
     desk = PollingDesk()
-    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
         await start_call(cluster, desk, "Unary", "", actor=Saving)
         await cluster["a"].drain()
         assert desk.results == ["1"]
@@ -270,7 +269,7 @@ async def test_relayed_long_poll_of_a_draining_peer_gets_the_whole_grace_period(
             await stream.send_message(note)
 
     desk = RelayingDesk()
-    prepare = with_drain(calls=grace, hook_delay=delay)
+    prepare = with_drain(calls=grace, handlers=delay)
     async with running("ab", "static", services=[desk], prepare=prepare) as cluster:
         await start_call(cluster, desk, method, "relay")
         await within(5, lambda: desk.started == 2)
@@ -357,16 +356,16 @@ async def test_call_that_starts_to_poll_during_the_drain_gets_the_message_of_on_
             await stream.send_message(Note(service="".join(messages)))
 
     desk = LateDesk()
-    async with running("a", "static", services=[desk], prepare=with_drain(hook_delay=delay)) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(handlers=delay)) as cluster:
         await start_call(cluster, desk, "Unary", "", actor=Announcing)
         await cluster["a"].drain()
         assert desk.results == ["bye"]
 
 
 @pytest.mark.parametrize(("kind", "actor"), [("static", Saving), ("raft", Counter)])
-async def test_handler_beside_a_long_poll_keeps_its_actors_for_hook_delay(running, kind, actor):
+async def test_handler_beside_a_long_poll_keeps_its_actors_for_the_configured_time(running, kind, actor):
     desk = Desk()
-    async with running("a", kind, services=[desk], prepare=with_drain(hook_delay=16)) as cluster:
+    async with running("a", kind, services=[desk], prepare=with_drain(handlers=16)) as cluster:
         await start_call(cluster, desk, "Stream", "drain", actor=actor)
         cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", 15)
         await within(1, lambda: desk.started == 2)
@@ -381,12 +380,37 @@ async def test_node_warns_if_a_hook_ends_its_wait_for_a_handler(running, caplog)
         cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", 4)
         await within(1, lambda: desk.started == 2)
         await cluster["a"].drain()
-    assert caplog.text.count("raise drain.hook_delay") == 1
+    assert caplog.text.count("raise drain.handlers") == 1
+
+
+@pytest.mark.parametrize(("names", "kind"), [("a", "static"), ("a", "raft"), ("ab", "etcd")])
+async def test_handler_that_polls_the_status_of_the_actors_does_not_delay_the_drain(running, names, kind):
+    class PollingDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            await within(60, lambda: current_node().actors.status.name != "ACTIVE")
+            await stream.send_message(await stream.recv_message())
+
+    desk = PollingDesk()
+    async with running(names, kind, services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "done")
+        with anyio.fail_after(4):
+            await cluster["a"].drain()
+        assert desk.results == ["done"]
+
+
+async def test_draining_node_with_a_running_handler_gets_no_new_actors(running):
+    desk = Desk()
+    async with running("ab", "etcd", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 20)
+        cluster["a"].leave()
+        await anyio.sleep(2)
+        assert await cluster.call("b") == {"b"}
 
 
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
     desk = Desk()
-    async with running("ab", "etcd", services=[desk]) as cluster:
+    async with running("ab", "etcd", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", "inf")
         with anyio.fail_after(cluster["a"].config.drain.calls + 5):
             await cluster["a"].drain()
@@ -400,6 +424,7 @@ async def test_peer_that_has_left_the_directory_waits_for_the_handlers_of_anothe
         return "no token" if denies and call.method.endswith("GetConnectionInfo") else None
 
     def prepare(cluster):
+        with_drain(handlers=30)(cluster)
         plain = cluster._config
         security = ClusterSecurity(secret=ClusterSecret("a secret of a cluster"), authorize=authorize)
         cluster._config = lambda name, keys: replace(plain(name, keys), security=security)
@@ -423,7 +448,7 @@ async def test_peer_that_has_left_the_directory_waits_for_the_handlers_of_anothe
 
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
     desk = Desk()
-    async with running("abc", "raft", services=[desk]) as cluster:
+    async with running("abc", "raft", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", 8, hosts="abc")
         with anyio.fail_after(30):
             async with anyio.create_task_group() as tasks:
@@ -435,7 +460,7 @@ async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(r
 @pytest.mark.parametrize(("names", "actor", "leave_within"), [("a", Counter, 8), ("a", Saving, 8), ("ab", Saving, 3)])
 async def test_endless_stream_neither_prolongs_the_drain_nor_keeps_unsaved_actors(running, names, actor, leave_within):
     desk = Desk()
-    async with running(names, "static", services=[desk], prepare=with_drain(hook_delay=20)) as cluster:
+    async with running(names, "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
         await start_call(cluster, desk, "Stream", "inf", actor=actor, hosts=names)
         node = cluster["a"]
         with anyio.fail_after(node.config.drain.calls + 3):

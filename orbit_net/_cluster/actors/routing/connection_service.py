@@ -59,8 +59,6 @@ Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
 
 _log = logging.getLogger("orbit_net.messaging")
 
-CAN_WAIT: Final = "orbit-can-wait"
-"""The metadata key in the status query of a draining peer on which no call waits for the drain. Older nodes omit it."""
 _EXPOSED: Final = "they may invoke any actor"
 _NODE_EXPOSED: Final = "they can invoke any actor and, by claiming a node's ID, redirect actor lookups"
 
@@ -241,8 +239,6 @@ class NodeService(OrbitConnectionService):
         """
         self.has_waiting_peer = False
         """Whether a node has sent such a query since then."""
-        self.delays_peer_calls = False
-        """Whether one of those queries lacked :data:`CAN_WAIT`."""
         self.last_peers: set[NodeId] = set()
         """The members at the start of the shutdown. ``authorize`` does not deny their queries once they have left."""
         self.report_reach: ReportReach | None = None
@@ -276,7 +272,6 @@ class NodeService(OrbitConnectionService):
             own_status = NodeStatus.DRAINING
             if is_waiting_peer:
                 self.has_waiting_peer = True
-                self.delays_peer_calls |= CAN_WAIT not in call.metadata
         info.status = NodeStatusConverter.to_proto(own_status)
         if source is not None and activating and announced is None:
             info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=from_member)

@@ -311,8 +311,8 @@ class DrainLimits(_Section):
     leadership: float = key(Span(), "timeout for transferring Raft leadership", 5.0)
     actors: float = key(Span(), "timeout for actors to finish and move to other nodes", 30.0)
     calls: float = key(Span(), "timeout for open calls to finish", 30.0)
-    hook_delay: float = key(
+    handlers: float = key(
         Span(zero=True),
-        "how long running handlers may delay on_deactivate and on_drain, if no peer can take the actors",
+        "how long actors that cannot move wait for running handlers, if that delays peers, on_deactivate or on_drain",
         0.0,
     )
