@@ -3,9 +3,9 @@
 Normally the actors leave first, and a running handler reaches them on a peer. Without such a peer its next invocation
 would fail, so the handlers go first. There are two cases:
 
-- Nothing else needs the server: the node has no peers, Raft, transactions or ``on_deactivate``. The server then starts
-  its own drain, so that no new call arrives. The actor methods that are running or queued finish before that, because
-  they may call the node's own services.
+- Nothing else needs the server: the node has no peers, etcd, Raft, transactions or ``on_deactivate``. The server then
+  starts its own drain, so that no new call arrives. The actor methods that are running or queued finish before that,
+  because they may call the node's own services.
 - Otherwise the server has to stay open. The wait then leaves out the calls that end only with the server.
 
 A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
@@ -155,6 +155,8 @@ class RunningCalls:
         return any(one.has_on_deactivate for one in self._parts.actors.actors._types.values())
 
     def _is_server_needed(self) -> bool:
+        if self._parts.config.directory.kind == "etcd":  # a peer may join at any time
+            return True
         if self._has_peers() or any(feature.needs_server for feature in self._parts.features):
             return True
         # A hook may call the node's own services. A handler that awaits the shutdown resumes when the server drains.

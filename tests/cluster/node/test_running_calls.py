@@ -408,6 +408,20 @@ async def test_draining_node_with_a_running_handler_gets_no_new_actors(running):
         assert await cluster.call("b") == {"b"}
 
 
+async def test_node_that_joins_during_the_wait_of_a_single_node_gets_its_actors(running):
+    desk = Desk()
+    async with running("ab", "etcd", services=[desk]) as cluster:
+        await cluster["b"].drain()
+        await cluster.stop("b")
+        await start_call(cluster, desk, "Unary", 25)
+        assert await cluster.call("a") == {"a"}
+        cluster["a"].leave()
+        await anyio.sleep(2)
+        await cluster.start("b")
+        await anyio.sleep(1)
+        assert await cluster.call("b", timeout=5) == {"b"}
+
+
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
     desk = Desk()
     async with running("ab", "etcd", services=[desk], prepare=with_drain(handlers=30)) as cluster:
