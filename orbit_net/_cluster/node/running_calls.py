@@ -15,8 +15,9 @@ In the second case the wait delays other parts of the shutdown, which can break 
 - ``on_deactivate`` may need a service that stops soon after this node, or the process may be killed first.
 - ``on_drain`` and ``draining`` come after those hooks. A handler that relays such a call would wait for the drain.
 - Peers keep placing actors on this node, and those that stop with it notify their own calls later.
+- New calls keep arriving, and prolong the drain.
 
-So if any of these applies, the wait ends after ``drain.handlers``, by default immediately.
+So that wait ends after ``drain.handlers``, by default immediately.
 """
 
 # ruff: noqa: SLF001 - the server and the actors have no public interface for this
@@ -79,7 +80,7 @@ class RunningCalls:
                 else:
                     tasks.start_soon(self._limit_delay, tasks.cancel_scope)
                     if not await self._can_peers_take_all():
-                        tasks.start_soon(self._report_drain)
+                        tasks.start_soon(self._wait_for_methods)
                         await self._wait_while_serving()
                 tasks.cancel_scope.cancel()
 
@@ -103,7 +104,6 @@ class RunningCalls:
 
     async def _limit_delay(self, wait: anyio.CancelScope) -> None:
         await anyio.sleep(self._parts.config.drain.handlers)
-        await _wait_while(lambda: not (self._has_hooks() or self._has_peers() or self._is_drain_awaited()), inf)
         if running := self._awaited.intersection(self._independent_calls()):
             _log.warning(
                 "%s is shutting down: its actors leave before %d of its handlers have finished; "
@@ -123,14 +123,6 @@ class RunningCalls:
     async def _drain_server(self) -> None:
         await self._wait_for_methods()
         await self._server.drain(inf)  # it keeps draining when this is cancelled
-
-    async def _report_drain(self) -> None:
-        """Make ``draining`` true for the awaited calls, because reading it ends the wait for them."""
-        await self._wait_for_methods()
-        if self._has_hooks() or self._has_peers():  # an on_deactivate may have a last message for those calls
-            return
-        for call in self._independent_calls():
-            call._call_state.delays_drain = True
 
     async def _wait_for_methods(self) -> None:
         busy = [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]
@@ -189,10 +181,7 @@ def _ends_with_server(call: ServerStream[Any, Any]) -> bool:
 
 
 def _awaits_drain(call: ServerStream[Any, Any]) -> bool:
-    state = call._call_state
-    if state.context.drain.started:
-        return False
-    return state.watches_drain or (state.polls_drain and not state.delays_drain)
+    return _ends_with_server(call) and not call._call_state.context.drain.started
 
 
 def _is_finite(call: ServerStream[Any, Any]) -> bool:

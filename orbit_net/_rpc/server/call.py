@@ -272,7 +272,7 @@ class ServerStream(Hooked, Generic[Request, Reply]):
         """Whether the server is shutting down gracefully."""
         state = self._call_state
         state.polls_drain = True
-        return state.context.drain.started or state.delays_drain
+        return state.context.drain.started
 
     def on_drain(self, notify: Callable[[], None]) -> None:
         """Call ``notify()`` when the server starts to drain, or now if it is draining. It must not block.

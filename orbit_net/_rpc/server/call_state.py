@@ -98,8 +98,6 @@ class CallState:
     """Whether ``on_drain`` was called."""
     polls_drain: bool = False
     """Whether ``draining`` was read."""
-    delays_drain: bool = False
-    """Whether the server would be draining already, if its node did not wait for this call."""
 
     # --- the request ---
 

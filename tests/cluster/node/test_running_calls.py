@@ -95,17 +95,21 @@ async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
 
 
 @pytest.mark.parametrize(
-    ("names", "kind", "actor", "method", "pause"),
+    ("names", "kind", "actor", "method", "pause", "handlers"),
     [
-        ("a", "static", Counter, "Unary", 15),
-        ("a", "static", Counter, "Stream", 3),
-        ("a", "static", Counter, "Stream", "drain"),
-        ("a", "raft", Counter, "Stream", 3),
+        ("a", "static", Counter, "Unary", 15, 0),
+        ("a", "static", Counter, "Stream", 3, 0),
+        ("a", "static", Counter, "Stream", "drain", 0),
+        ("a", "static", Saving, "Unary", 15, 20),
+        ("a", "raft", Counter, "Stream", 3, 20),
+        ("ab", "etcd", Counter, "Unary", 3, 20),
     ],
 )
-async def test_running_handler_keeps_its_actors_and_activates_new_ones(running, names, kind, actor, method, pause):
+async def test_running_handler_keeps_its_actors_and_activates_new_ones(
+    running, names, kind, actor, method, pause, handlers
+):
     desk = Desk()
-    async with running(names, kind, services=[desk]) as cluster:
+    async with running(names, kind, services=[desk], prepare=with_drain(handlers=handlers)) as cluster:
         await start_call(cluster, desk, method, pause, actor=actor)
         with anyio.fail_after(20):
             await cluster["a"].drain()
@@ -149,7 +153,7 @@ async def test_call_that_arrives_late_in_the_wait_gets_the_whole_grace_period(ru
             await stream.send_message(note)
 
     desk = PlainDesk()
-    async with running("a", "raft", services=[desk]) as cluster:
+    async with running("a", "raft", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", 26)
         cluster["a"].leave()
         await anyio.sleep(24)
@@ -218,7 +222,7 @@ async def test_long_poll_sees_the_drain_in_its_second_check_and_is_not_accepted_
         assert desk.results == ["1"]
 
 
-async def test_handler_that_first_checks_during_the_wait_sees_the_drain(running):
+async def test_handler_that_first_checks_late_sees_the_drain(running):
     class LateDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
@@ -246,7 +250,7 @@ async def test_handler_that_calls_on_drain_during_the_wait_gets_the_whole_grace_
             await stream.send_message(note)
 
     desk = LateDesk()
-    async with running("a", "raft", services=[desk]) as cluster:
+    async with running("a", "raft", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", "work")
         cluster.tasks.start_soon(desk.call, cluster.address("a"), "Unary", "drain")
         await within(1, lambda: desk.started == 2)
@@ -373,7 +377,7 @@ async def test_handler_beside_a_long_poll_keeps_its_actors_for_the_configured_ti
         assert desk.results == ["2 1"]
 
 
-async def test_node_warns_if_a_hook_ends_its_wait_for_a_handler(running, caplog):
+async def test_node_warns_if_its_actors_leave_before_a_handler_has_finished(running, caplog):
     desk = Desk()
     async with running("a", "static", services=[desk]) as cluster:
         await start_call(cluster, desk, "Stream", "drain", actor=Saving)
@@ -408,7 +412,7 @@ async def test_draining_node_with_a_running_handler_gets_no_new_actors(running):
         assert await cluster.call("b") == {"b"}
 
 
-async def test_node_that_joins_during_the_wait_of_a_single_node_gets_its_actors(running):
+async def test_node_that_joins_during_the_drain_of_a_single_node_gets_its_actors(running):
     desk = Desk()
     async with running("ab", "etcd", services=[desk]) as cluster:
         await cluster["b"].drain()
@@ -420,6 +424,15 @@ async def test_node_that_joins_during_the_wait_of_a_single_node_gets_its_actors(
         await cluster.start("b")
         await anyio.sleep(1)
         assert await cluster.call("b", timeout=5) == {"b"}
+
+
+@pytest.mark.parametrize("kind", ["raft", "etcd"])
+async def test_running_handler_does_not_delay_the_actors_of_a_node_that_keeps_serving(running, kind):
+    desk = Desk()
+    async with running("a", kind, services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 25)
+        cluster["a"].leave()
+        await within(2, lambda: cluster["a"].actors.status.name == "STOPPED")
 
 
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):

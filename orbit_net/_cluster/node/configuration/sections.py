@@ -313,6 +313,6 @@ class DrainLimits(_Section):
     calls: float = key(Span(), "timeout for open calls to finish", 30.0)
     handlers: float = key(
         Span(zero=True),
-        "how long actors that cannot move wait for running handlers, if that delays peers, on_deactivate or on_drain",
+        "how long actors that cannot move wait for running handlers, on a node that keeps serving meanwhile",
         0.0,
     )
