@@ -8,7 +8,8 @@ would fail, so the handlers go first. There are two cases:
   because they may call the node's own services.
 - Otherwise the server has to stay open. The wait then leaves out the calls that end only with the server.
 
-A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left.
+A stream without a deadline gets only a short wait in both cases, since it may not end until its actor has left. A long
+poll may not either, and looks like any other call. So by default the first case has that short limit for all calls.
 
 In the second case the wait delays other parts of the shutdown, which can break an application:
 
@@ -38,6 +39,7 @@ from orbit_net.proto.orbit.node import NodePhase
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from orbit_net._cluster.actors.hosting.activation import Activation
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net.model import NodeId
     from orbit_net.server import Server, ServerStream
@@ -49,7 +51,7 @@ _POLL: Final = 0.05
 _DELIVERY: Final = 0.5
 """Seconds for the response of the last handler to reach its client: two round trips between continents."""
 _ENDLESS_WAIT: Final = 5.0
-"""Seconds for other streams and for later calls, neither of which may ever stop. Docker kills a process after 10 s."""
+"""Seconds for calls that may not end until the actors have left. Docker kills a process after 10 s."""
 
 
 class RunningCalls:
@@ -70,15 +72,17 @@ class RunningCalls:
 
     async def wait(self, limit: float) -> None:
         """Wait for at most ``limit`` seconds, until the actors can leave without failing a call."""
+        configured = self._parts.config.drain.handlers
         with anyio.move_on_after(limit):
             async with anyio.create_task_group() as tasks:
                 if not self._is_server_needed():
                     self._awaited = set(self._calls())
+                    tasks.start_soon(self._limit_delay, max(configured, _ENDLESS_WAIT), tasks.cancel_scope)
                     tasks.start_soon(self._drain_server)
                     await _wait_while(self._calls, _ENDLESS_WAIT)
                     await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
                 else:
-                    tasks.start_soon(self._limit_delay, tasks.cancel_scope)
+                    tasks.start_soon(self._limit_delay, configured, tasks.cancel_scope)
                     if not await self._can_peers_take_all():
                         tasks.start_soon(self._wait_for_methods)
                         await self._wait_while_serving()
@@ -102,9 +106,10 @@ class RunningCalls:
         """Return whether a call or a stopping peer waits for this drain. A handler may in turn wait for either."""
         return any(map(_awaits_drain, self._calls())) or self._parts.actors._service.has_waiting_peer
 
-    async def _limit_delay(self, wait: anyio.CancelScope) -> None:
-        await anyio.sleep(self._parts.config.drain.handlers)
-        if running := self._awaited.intersection(self._independent_calls()):
+    async def _limit_delay(self, delay: float, wait: anyio.CancelScope) -> None:
+        await anyio.sleep(delay)
+        running = [call for call in self._independent_calls() if call in self._awaited and _is_finite(call)]
+        if running:
             _log.warning(
                 "%s is shutting down: its actors leave before %d of its handlers have finished; "
                 "raise drain.handlers if those handlers use actors",
@@ -122,10 +127,15 @@ class RunningCalls:
 
     async def _drain_server(self) -> None:
         await self._wait_for_methods()
+        # Actor clients may have started further methods meanwhile.
+        await _wait_while(lambda: self._parts.actors._service._sessions and self._busy_actors(), inf)
         await self._server.drain(inf)  # it keeps draining when this is cancelled
 
+    def _busy_actors(self) -> list[Activation]:
+        return [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]
+
     async def _wait_for_methods(self) -> None:
-        busy = [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]
+        busy = self._busy_actors()
         await _outlast(lambda: [turn for one in busy for turn in one.mailbox.turns])
         await _outlast(lambda: [turn for one in busy for turn in one.running_turns()])
         self.methods_ended_at = anyio.current_time()

@@ -7,7 +7,7 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net.actors import reentrant
+from orbit_net.actors import connect, reentrant
 from orbit_net.client import Channel
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeIdConverter
@@ -97,7 +97,8 @@ async def start_call(cluster, desk, method, pause, *, actor=Counter, hosts="a"):
 @pytest.mark.parametrize(
     ("names", "kind", "actor", "method", "pause", "handlers"),
     [
-        ("a", "static", Counter, "Unary", 15, 0),
+        ("a", "static", Counter, "Unary", 4, 0),
+        ("a", "static", Counter, "Unary", 15, 20),
         ("a", "static", Counter, "Stream", 3, 0),
         ("a", "static", Counter, "Stream", "drain", 0),
         ("a", "static", Saving, "Unary", 15, 20),
@@ -435,6 +436,43 @@ async def test_running_handler_does_not_delay_the_actors_of_a_node_that_keeps_se
         await within(2, lambda: cluster["a"].actors.status.name == "STOPPED")
 
 
+async def test_long_poll_that_ends_only_with_its_actor_finishes_within_ten_seconds(running):
+    class PollingDesk(Desk):
+        async def _handle(self, stream):
+            self.started += 1
+            with suppress(OrbitError):
+                while await current_node().actors.ref("Counter", 1).invoke("add"):
+                    await anyio.sleep(0.5)
+            await anyio.sleep(3)
+            await stream.send_message(await stream.recv_message())
+
+    desk = PollingDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", "done")
+        with anyio.fail_after(10):
+            await cluster["a"].drain()
+        assert desk.results == ["done"]
+
+
+async def test_method_that_a_client_starts_during_the_wait_can_call_the_services_of_its_node(running):
+    class Worker(Counter):
+        async def work(self):
+            await anyio.sleep(2)
+            await desk.call(cluster.address("a"), "Unary", 0)
+
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 4.5, actor=Worker)
+        async with connect(cluster.address("a")) as client:
+            cluster.tasks.start_soon(client.ref("Counter", "first").invoke, "work")
+            await anyio.sleep(0.5)
+            cluster["a"].leave()
+            await anyio.sleep(1)
+            await client.ref("Counter", "second").invoke("work")
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"] * 3
+
+
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
     desk = Desk()
     async with running("ab", "etcd", services=[desk], prepare=with_drain(handlers=30)) as cluster:
@@ -508,7 +546,7 @@ async def test_running_and_queued_methods_can_call_the_services_of_their_node(ru
             await self.work()
 
     desk = Desk()
-    async with running("a", "static", services=[desk]) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", 10, actor=Worker)
         for _ in range(2):
             cluster.tasks.start_soon(cluster["a"].actors.ref("Counter", "worker").invoke, method)
@@ -530,7 +568,7 @@ async def test_time_of_a_running_method_does_not_count_against_its_handler(runni
             await stream.send_message(await stream.recv_message())
 
     desk = SlowDesk()
-    async with running("a", "static", services=[desk]) as cluster:
+    async with running("a", "static", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", "done", actor=Slow)
         await anyio.sleep(1)
         await cluster["a"].drain()

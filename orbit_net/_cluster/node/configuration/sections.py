@@ -313,6 +313,6 @@ class DrainLimits(_Section):
     calls: float = key(Span(), "timeout for open calls to finish", 30.0)
     handlers: float = key(
         Span(zero=True),
-        "how long actors that cannot move wait for running handlers, on a node that keeps serving meanwhile",
+        "how long actors that cannot move wait for running handlers; some single nodes allow at least 5 s",
         0.0,
     )
