@@ -154,7 +154,10 @@ class RunningCalls:
         return any(info.id != self._parts.node_id for info in self._parts.directory.nodes)
 
     def _has_hooks(self) -> bool:
-        return any(one.has_on_deactivate for one in self._parts.actors.actors._types.values())
+        if any(one.has_on_deactivate for one in self._parts.actors.actors._types.values()):
+            return True
+        # A factory may return an object that has a hook which the registered class lacks.
+        return any(hasattr(one._actor, "on_deactivate") for one in self._parts.actor_parts.local.activations.values())
 
     def _is_server_needed(self) -> bool:
         if self._parts.config.directory.kind == "etcd":  # a peer may join at any time

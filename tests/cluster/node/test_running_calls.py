@@ -73,6 +73,14 @@ class Desk:
                 self.results.append((await stream.recv_message()).service)
 
 
+class PlainDesk(Desk):
+    async def _handle(self, stream):
+        self.started += 1
+        note = await stream.recv_message()
+        await anyio.sleep(float(note.service))
+        await stream.send_message(note)
+
+
 def with_drain(**limits):
     def prepare(cluster):
         plain = cluster._config
@@ -146,13 +154,6 @@ async def test_single_node_under_load_finishes_every_handler_that_it_starts(runn
 
 
 async def test_call_that_arrives_late_in_the_wait_gets_the_whole_grace_period(running):
-    class PlainDesk(Desk):
-        async def _handle(self, stream):
-            self.started += 1
-            note = await stream.recv_message()
-            await anyio.sleep(float(note.service))
-            await stream.send_message(note)
-
     desk = PlainDesk()
     async with running("a", "raft", services=[desk], prepare=with_drain(handlers=30)) as cluster:
         await start_call(cluster, desk, "Unary", 26)
@@ -471,6 +472,20 @@ async def test_method_that_a_client_starts_during_the_wait_can_call_the_services
             await client.ref("Counter", "second").invoke("work")
         await cluster["a"].drain()
         assert desk.results == ["2 1"] * 3
+
+
+async def test_hook_that_only_the_object_from_a_factory_has_can_call_the_services_of_its_node(running):
+    class Reporting(Counter):
+        async def on_deactivate(self):
+            await desk.call(cluster.address("a"), "Unary", 0)
+
+    desk = PlainDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        cluster["a"].register(Counter, name="Made", factory=Reporting)
+        await start_call(cluster, desk, "Unary", 3)
+        await cluster["a"].actors.ref("Made", 1).invoke("add")
+        await cluster["a"].drain()
+        assert desk.results == ["0", "3"]
 
 
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
