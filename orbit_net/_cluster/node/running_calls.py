@@ -78,7 +78,7 @@ class RunningCalls:
                 if not self._is_server_needed():
                     self._awaited = set(self._calls())
                     tasks.start_soon(self._limit_delay, max(configured, _ENDLESS_WAIT), tasks.cancel_scope)
-                    tasks.start_soon(self._drain_server)
+                    tasks.start_soon(self._drain_server, tasks.cancel_scope)
                     await _wait_while(self._calls, _ENDLESS_WAIT)
                     await _wait_while(lambda: any(map(_is_finite, self._calls())), inf)
                 else:
@@ -125,11 +125,14 @@ class RunningCalls:
         await _wait_while(self._independent_calls, _ENDLESS_WAIT)
         await _wait_while(lambda: finite.intersection(self._independent_calls()), inf)
 
-    async def _drain_server(self) -> None:
+    async def _drain_server(self, wait: anyio.CancelScope) -> None:
         await self._wait_for_methods()
         # Actor clients may have started further methods meanwhile.
         await _wait_while(lambda: self._parts.actors._service._sessions and self._busy_actors(), inf)
-        await self._server.drain(inf)  # it keeps draining when this is cancelled
+        if self._has_hooks():  # those methods have added one
+            await self._limit_delay(self._parts.config.drain.handlers, wait)
+        else:
+            await self._server.drain(inf)  # it keeps draining when this is cancelled
 
     def _busy_actors(self) -> list[Activation]:
         return [one for one in self._parts.actor_parts.local.activations.values() if one.size or not one.is_quiet]
@@ -157,7 +160,7 @@ class RunningCalls:
         if any(one.has_on_deactivate for one in self._parts.actors.actors._types.values()):
             return True
         # A factory may return an object that has a hook which the registered class lacks.
-        return any(hasattr(one._actor, "on_deactivate") for one in self._parts.actor_parts.local.activations.values())
+        return any(one.may_have_on_deactivate() for one in self._parts.actor_parts.local.activations.values())
 
     def _is_server_needed(self) -> bool:
         if self._parts.config.directory.kind == "etcd":  # a peer may join at any time

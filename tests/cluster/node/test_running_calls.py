@@ -488,6 +488,37 @@ async def test_hook_that_only_the_object_from_a_factory_has_can_call_the_service
         assert desk.results == ["0", "3"]
 
 
+async def test_hook_that_a_running_method_adds_can_call_the_services_of_its_node(running):
+    class Reporting(Counter):
+        async def work(self):
+            await anyio.sleep(1)
+            self.on_deactivate = lambda: desk.call(cluster.address("a"), "Unary", 0)
+
+    desk = PlainDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 3, actor=Reporting)
+        cluster.tasks.start_soon(cluster["a"].actors.ref("Counter", 1).invoke, "work")
+        await anyio.sleep(0.5)
+        await cluster["a"].drain()
+        assert desk.results == ["0", "3"]
+
+
+async def test_actor_whose_getattr_fails_stops_neither_the_node_nor_its_drain(running):
+    class Delegating(Counter):
+        async def on_activate(self):
+            pass
+
+        def __getattr__(self, name):
+            raise KeyError(name)
+
+    desk = PlainDesk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 3, actor=Delegating)
+        assert await cluster["a"].actors.ref("Counter", 1).invoke("add") == 1
+        await cluster["a"].drain()
+        assert desk.results == ["3"]
+
+
 async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
     desk = Desk()
     async with running("ab", "etcd", services=[desk], prepare=with_drain(handlers=30)) as cluster:

@@ -228,7 +228,7 @@ class Activation:
         if self.actor_type.reentrant:
             return False
         # A hook may be slow, or fail on the other node only.
-        has_hook = self.actor_type.has_on_activate or hasattr(self._actor, "on_deactivate")
+        has_hook = self.actor_type.has_on_activate or self.may_have_on_deactivate()
         return not has_hook and getattr(self._runner, "is_all_stored", False)
 
     def move(self) -> None:
@@ -294,10 +294,10 @@ class Activation:
             with self._life:
                 if await self._activate():
                     self._emit_lifecycle(begins=True)
-                    of_hooks = self._call_variables if hasattr(self._actor, "on_deactivate") else None
+                    of_hooks = self._call_variables if self.may_have_on_deactivate() else None
                     await self._serve()
                     self._adopt(of_hooks)
-                    if hasattr(self._actor, "on_deactivate"):
+                    if self.may_have_on_deactivate():
                         await self._admission.wait_for_hook("on_deactivate", self.clock())
                     deactivate = partial(self._run_hook, "on_deactivate", self._deactivate)
                     await self._shutdown_step("on_deactivate", deactivate)
@@ -404,6 +404,13 @@ class Activation:
                 return True
         self.phase = Phase.CLOSING
         return False
+
+    def may_have_on_deactivate(self) -> bool:
+        """Return False if the instance certainly has no such hook now."""
+        try:
+            return hasattr(self._actor, "on_deactivate")
+        except Exception:  # noqa: BLE001 - the user's __getattr__ may fail, as it does before its delegate is set
+            return True
 
     async def _deactivate(self) -> None:
         waiting = self._runner.start_hook(())  # the next activation waits for this hook
