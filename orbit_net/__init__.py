@@ -8,7 +8,7 @@ from importlib.machinery import ModuleSpec
 
 from orbit_net._base.log.filter import filter_logs
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 
 class _MovedModules:

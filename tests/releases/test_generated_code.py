@@ -22,6 +22,7 @@ from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionStub
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
+from support.releases import ALL_COMMITS
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -87,7 +88,7 @@ def item_with_every_field(messages):
     )
 
 
-@pytest.mark.parametrize("release", ["18dab76", "3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
+@pytest.mark.parametrize("release", ALL_COMMITS)
 async def test_async_stub_and_reflection_generated_by_old_releases_still_work(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     async with Channel(address) as channel:
@@ -111,7 +112,7 @@ async def test_async_stub_and_reflection_generated_by_old_releases_still_work(pa
 
 
 # 18dab76 had no blocking stubs.
-@pytest.mark.parametrize("release", ["3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
+@pytest.mark.parametrize("release", ALL_COMMITS[1:])
 async def test_blocking_stub_generated_by_old_releases_still_works(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     two = [item(count=1), item(count=2)]

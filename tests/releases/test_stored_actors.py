@@ -27,6 +27,7 @@ from orbit_net.actors import connect
 from orbit_net.errors import InvocationFailed, SaveInDoubt
 from orbit_net.node import NodeConfig, OrbitNode
 from support.etcd_server import free_ports
+from support.releases import COMMITS
 from support.stored_actors import ACTORS, KEYS, MESSAGE, TEA, VALUE, Proto, Purse, Shelf, Wallet, described
 from support.stored_data import unpack
 from support.timeouts import HANG
@@ -42,7 +43,7 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture(params=["491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
+@pytest.fixture(params=COMMITS.values())
 def data(request, tmp_path, monkeypatch):
     """A data set, an hour after it was written: its idempotency keys are valid, and some reminders are overdue."""
     folder = unpack(f"{request.param}-actors", tmp_path) / "state"

@@ -40,6 +40,7 @@ from orbit_net.raft import (
 from orbit_net.server import Server
 from orbit_net.transactions import DiskLog, ParticipantConfig, Stored, TransactionConfig, TransactionId, TransactionNode
 from support import bank_node, stored_logs
+from support.releases import ALL_COMMITS
 from support.settle import until
 from support.stored_data import UNSYNCED, contents, read_decisions, read_raft, read_votes, unpack
 from support.stored_logs import ACTORS, IDS, KEYLESS, NODE, TEXT
@@ -49,7 +50,7 @@ pytestmark = pytest.mark.anyio
 
 QUICK = RaftConfig(tick=0.002, heartbeat_interval=0.004, election_timeout=(0.01, 0.02))
 RESEND, ASK = TransactionConfig(resend_initial=0.01), ParticipantConfig(ask_initial=0.01)
-SAME_CONTENT = ["3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"]
+SAME_CONTENT = ALL_COMMITS[1:]
 """Releases whose data sets hold the same values."""
 OLD_IDS = [TransactionId(each.id, NODE, each.created_at) for each in IDS]
 

@@ -12,8 +12,17 @@ import pytest
 from support.timeouts import HANG
 
 ROOT = Path(__file__).parents[2]
-COMMITS = {"0.2.0": "491ac745", "0.3.0": "b30e306e", "0.4.0": "8540d4d1", "0.5.0": "1ac8a93a", "0.6.0": "7fc95bfa"}
+COMMITS = {
+    "0.2.0": "491ac745",
+    "0.3.0": "b30e306e",
+    "0.4.0": "8540d4d1",
+    "0.5.0": "1ac8a93a",
+    "0.6.0": "7fc95bfa",
+    "0.7.0": "05a12c71",
+}
 """The commit of each release since 0.2.0, the oldest first."""
+ALL_COMMITS = ["18dab76", "3c412de", *COMMITS.values()]
+"""Every released commit, the oldest first. Each has stored data and generated code in ``tests/releases``."""
 
 
 def check_out(commit, folder, *paths):

@@ -19,6 +19,7 @@ from orbit_net.cli import main
 from orbit_net.compiler import compile_protos, write
 from orbit_net.compiler.frontend.tree import camel_case
 from support.google_classes import Generated, compare, fill
+from support.releases import ALL_COMMITS
 
 pytestmark = pytest.mark.slow
 
@@ -135,7 +136,7 @@ def _public_names(text):
     return {(cls, name) for cls, name in members if name[:1].isalpha()} | {cls.name for cls in classes}
 
 
-@pytest.mark.parametrize("release", ["18dab76", "3c412de", "491ac745", "b30e306e", "8540d4d1", "1ac8a93a", "7fc95bfa"])
+@pytest.mark.parametrize("release", ALL_COMMITS)
 def test_regenerating_the_protos_of_earlier_releases_changes_no_name(release, tmp_path):
     with tarfile.open(Path(__file__).parents[2] / "releases" / f"generated-{release}.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
