@@ -7,7 +7,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 GROUPS = ("dev", "integrations", "bench", "datadog", "docs", "release", "sdks")
-HEAD = "# The versions in .venv, for CPython 3.11, 3.12 and 3.13 alike; each has a pure wheel (`make lock`).\n"
+HEAD = "# The versions in .venv, for every supported CPython; each has a pure wheel (`make lock`).\n"
 MARKERS = {
     "grpcio-observability": "; sys_platform == 'linux'",
     "pygrpc-native": "; sys_platform != 'win32'",
@@ -18,6 +18,8 @@ MARKERS = {
 def newest(*groups: str, alone: bool = False) -> list[str]:
     """Return a pin for each package that the ``groups`` need, and unless ``alone`` this project and its extras."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", "--report=-"]
+    # The resolver would otherwise try to build its old source distributions, which fails.
+    command.append("--only-binary=grpcio-observability")
     project = [] if alone else [".[cli,compiler,otel,postgres,prometheus,trio]", "pip"]
     wanted = [*(f"--group={group}" for group in groups), *project]
     done = subprocess.run([*command, *wanted], cwd=ROOT, stdout=subprocess.PIPE, check=True)
