@@ -11,6 +11,7 @@ HEAD = "# The versions in .venv, for every supported CPython; each has a pure wh
 MARKERS = {
     "grpcio-observability": "; sys_platform == 'linux'",
     "pygrpc-native": "; sys_platform != 'win32'",
+    "pyuwsgi": "; sys_platform != 'win32'",
     "uvloop": "; platform_python_implementation == 'CPython'",
 }
 
