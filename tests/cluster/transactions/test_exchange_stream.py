@@ -154,7 +154,6 @@ async def test_concurrent_transaction_messages_are_batched_into_one_frame():
     assert [len(frame.requests) for frame in node.frames] == [100]
 
 
-@pytest.mark.slow(all_loops=True)
 async def test_transient_stream_error_is_retried_by_unary_calls_within_the_retry_limit():
     node = Node(refusing(Status.UNAVAILABLE))
     async with sending(node) as sender:
