@@ -439,7 +439,7 @@ async def test_async_generator_can_yield_inside_an_intercepted_call():
                     yield await call.recv_message()
 
         first, second = replies(), replies()
-        with anyio.move_on_after(5):
+        with anyio.fail_after(HANG):
             assert await anext(first) == b"x"
         assert await anext(second) == b"x"
         await first.aclose()

@@ -286,7 +286,7 @@ async def test_stray_cancelled_error_in_request_iterable_fails_only_its_call(any
 def test_old_stats_and_call_info_names_are_aliases_of_the_new_classes():
     assert client.CallTally is client.CallStats
     assert client.HedgeTally is client.HedgingStats
-    assert sync.CallInfo is sync.CallInfo
+    assert sync.CallFacts is sync.CallInfo
 
 
 async def test_stub_options_can_be_set_even_if_an_rpc_is_named_with_options():
