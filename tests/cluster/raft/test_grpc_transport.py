@@ -23,6 +23,7 @@ from orbit_net.proto.orbit.consensus import (
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase, RaftConsensusStub
 from orbit_net.raft import (
     AppendEntriesRequest,
+    Entry,
     GrpcRaftTransport,
     RaftConfig,
     RaftConsensus,
@@ -82,6 +83,25 @@ async def test_raft_transport_reuses_connections_only_while_it_is_open():
         await until(lambda: not (one.connections or two.connections))
         await ask_everything(transport)
         await until(lambda: not (one.connections or two.connections))
+
+
+@pytest.mark.parametrize(
+    ("success", "last_log_index", "match"),
+    [(True, 9, 6), (False, 9, 4), (False, 2, 2)],
+    ids=["accepted with a longer log", "rejected with a longer log", "rejected with a shorter log"],
+)
+async def test_match_index_of_an_orbit_rs_follower_excludes_entries_that_may_conflict(success, last_log_index, match):
+    """Orbit-RS reports only the length of its log, whose tail may come from an earlier leader."""
+
+    class Follower(RaftConsensusBase):
+        async def append_entries(self, request):
+            return AppendEntriesResponseProto(term=1, success=success, follower_id="b", last_log_index=last_log_index)
+
+    request = AppendEntriesRequest(1, "default:a", "default:b", 5, 1, (Entry(1, 6),))
+    async with Server([Follower()]) as server:
+        [address] = await server.listen("127.0.0.1:0")
+        response = await GrpcRaftTransport(NodeId("a"), {NODES[0]: address}).send_append_entries(NODES[0], request)
+    assert (response.success, response.match, response.last_log_index) == (success, match, last_log_index)
 
 
 async def test_repeated_heartbeats_to_unreachable_peers_log_one_warning(caplog):
