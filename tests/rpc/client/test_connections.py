@@ -87,6 +87,30 @@ async def test_calls_beyond_max_concurrent_streams_start_in_fifo_order():
         await assert_no_leaks(channel)
 
 
+async def test_call_submitted_as_the_connection_becomes_ready_does_not_overtake_queued_calls():
+    """Observers, such as a load balancer, see READY before the subchannel serves its queue."""
+    started = []
+
+    class Pending:
+        wait_for_ready = False
+
+        def __init__(self, name):
+            self.name = name
+
+        def begin(self, connection):
+            started.append(self.name)
+
+    def on_state_change(subchannel):
+        if subchannel.state is Connectivity.READY:
+            subchannel.submit(Pending("new"))
+
+    async with in_memory() as (_, channel, _):
+        channel.subchannel.observers += (on_state_change,)
+        channel.subchannel.submit(Pending("queued"))
+        await until(lambda: len(started) == 2)
+    assert started == ["queued", "new"]
+
+
 async def test_channel_goes_idle_after_connection_loss_and_reconnects_on_next_call():
     async with in_memory() as (_, channel, stub):
         network = channel.subchannel._connector
