@@ -25,7 +25,9 @@ from orbit_net.proto.orbit.shared import (
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
 from orbit_net.server import Server
 from orbit_net.status import Status
+from orbit_net.testing import ChannelFor
 from support.cluster import Ledger, cluster
+from support.settle import until
 
 pytestmark = pytest.mark.anyio
 
@@ -134,6 +136,76 @@ async def test_stream_ignores_unsolicited_responses_and_rejects_empty_messages(s
     [answer] = await answers(served[1], lost, empty)
     assert answer.message_id == 2
     assert "no content" in answer.content.error.description
+
+
+def padding(size):
+    """Return arguments for which the memory quota charges twice ``size`` bytes, and 4 KiB."""
+    return f'["{"x" * size}"]'
+
+
+def with_least_quota(actors):
+    """Return an in-memory channel to a service at which a client has the minimum memory quota, 64 KiB."""
+    return ChannelFor([OrbitConnectionService(NodeId("n1"), actors.invoke, max_unanswered=1)])
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_answered_invocations_do_not_count_against_the_quota_of_their_stream():
+    messages = [invocation(number, arguments=padding(20_000)) for number in range(3)]
+    for message in messages:
+        message.source = None  # the stream of an anonymous peer is paused while it holds too much
+    async with with_least_quota(Actors()) as channel:
+        responses = await answers(ConnectionServiceStub(channel), *messages)
+    assert [response.content.invocation_response.value for response in responses] == [padding(20_000)] * 3
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_cancelled_stream_releases_the_quota_of_invocations_with_the_same_message_id():
+    actors = Actors()
+    async with with_least_quota(actors) as channel:
+        stub = ConnectionServiceStub(channel)
+        async with stub.open_stream(timeout=10) as other:  # shares the client's quota, and keeps its account open
+            await other.recv_initial_metadata()
+            async with stub.open_stream(timeout=10) as stream:
+                for _ in range(2):
+                    await stream.send_message(invocation(1, "wait", padding(10_000)))
+                await until(lambda: actors.running == 2, seconds=1)
+                await stream.cancel()
+            await anyio.wait_all_tasks_blocked()
+            await other.send_message(invocation(2, arguments=padding(25_000)))
+            await other.end()
+            [response] = [response async for response in other]
+    assert response.content.error is None
+    assert response.content.invocation_response.value == padding(25_000)
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_stream_opened_after_finish_ends_without_waiting_for_the_peer():
+    service = OrbitConnectionService(NodeId("n1"), Actors().invoke)
+    async with ChannelFor([service]) as channel:
+        service.finish()
+        async with ConnectionServiceStub(channel).open_stream(timeout=10) as stream:
+            assert await stream.recv_message() is None
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_queued_invocation_is_not_run_once_the_timeout_of_its_message_has_expired():
+    def message(number, method, arguments, timeout_ms=0):
+        reference = AddressableReferenceProto("Ledger", KeyProto(int32_key=1))
+        request = InvocationRequestProto(reference=reference, method=method, arguments=arguments)
+        content = MessageContentProto(invocation_request=request)
+        return MessageProto(message_id=number, content=content, timeout_ms=timeout_ms)
+
+    async with cluster("n1") as (_, wires), Channel("n1:1", connector=wires.connector("n1:1")) as channel:
+        gate = Ledger.gates["gate"] = anyio.Event()
+        async with ConnectionServiceStub(channel).open_stream(timeout=10) as stream:
+            await stream.send_message(message(1, "wait", '["gate"]'))
+            await stream.send_message(message(2, "add", '[1, "expired"]', timeout_ms=900))
+            await stream.send_message(message(3, "add", '[1, "in time"]', timeout_ms=1_100))
+            await stream.end()
+            await anyio.sleep(1)
+            gate.set()
+            assert {response.message_id async for response in stream} >= {1, 3}
+    assert list(Ledger.log.values()) == [["begun", "in time"]]
 
 
 async def test_actor_stream_responds_to_a_plain_protobuf_peer_instead_of_echoing():
