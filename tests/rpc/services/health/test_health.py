@@ -105,6 +105,16 @@ async def test_health_watch_failing_on_send_closes_its_generator(service, stub, 
     assert [watch.ag_frame for watch in watches] == [None]
 
 
+@pytest.mark.usefixtures("virtual_time")
+async def test_idle_health_watch_gets_not_serving_and_ends_when_the_server_drains():
+    site = ChannelFor([OrbitHealthService()])
+    async with site as channel, anyio.create_task_group() as tasks:
+        async with HealthServiceStub(channel).watch(shared.HealthCheckRequest(), timeout=1) as watch:
+            assert (await anext(watch)).status == ServingStatus.SERVING
+            tasks.start_soon(site.server.drain)
+            assert [response.status async for response in watch] == [ServingStatus.NOT_SERVING]
+
+
 async def test_slow_health_watcher_sees_only_the_latest_status():
     """Changes that are over before the watcher looks are not kept."""
     registry = HealthRegistry()
@@ -137,11 +147,20 @@ async def test_health_list_returns_all_services_and_fails_above_100(served):
     stub = faces[1][0]
     listed = await stub.list(v1.HealthListRequest())
     assert {name: answer.status for name, answer in listed.statuses.items()} == {"": 1, "orbit": 1}
-    for number in range(100):
+    for number in range(98):
         registry.set(f"service-{number}", ServingStatus.SERVING)
+    assert len((await stub.list(v1.HealthListRequest())).statuses) == 100
+    registry.set("one too many", ServingStatus.SERVING)
     with pytest.raises(RpcError) as caught:
         await stub.list(v1.HealthListRequest())
     assert caught.value.status is Status.RESOURCE_EXHAUSTED
+
+
+@pytest.mark.parametrize("status", ServingStatus, ids=lambda status: status.name)
+def test_orbit_health_service_keeps_a_status_that_is_already_registered(status):
+    registry = HealthRegistry()
+    registry.set("orbit", status)
+    assert OrbitHealthService(registry).registry.get("orbit") is status
 
 
 async def test_set_serving_status_updates_both_overall_and_orbit_service_health():
