@@ -362,6 +362,14 @@ async def test_broadcast_response_with_too_few_results_is_a_decode_error():
         assert {type(error) for error in result.failed.values()} == {DecodeError}
 
 
+async def test_timeout_in_a_transaction_request_is_at_most_that_of_one_attempt():
+    node = Scripted()
+    async with sending(a=node) as (sender, _):
+        await sender.send_message(actor("a"), Commit(ID), timeout=60)
+        await sender.broadcast_message([actor("a")], Commit(ID), timeout=60)
+    assert [request.timeout_ms for request in node.heard] == [1_000 * QUICK.request_timeout] * 2
+
+
 @pytest.mark.usefixtures("virtual_time")
 async def test_send_timeout_is_propagated_as_the_call_deadline():
     seen = []
