@@ -103,6 +103,17 @@ async def test_silent_raft_peer_is_reported_unreachable_after_the_request_timeou
         assert leader.failures == ["default:b"]
 
 
+async def test_raft_messages_queued_for_a_failed_connection_are_not_sent_on_the_next():
+    async with leading(Follower()) as leader:
+        leader.network.down.add(ADDRESS)
+        leader.send(1, 2)
+        await until(lambda: leader.failures, seconds=REQUEST_TIMEOUT)
+        leader.network.down.clear()
+        leader.send(3)
+        await anyio.sleep(REQUEST_TIMEOUT)
+        assert (leader.acknowledged, leader.failures) == ([3], ["default:b"])
+
+
 async def test_messages_of_an_unimplemented_raft_stream_are_resent_in_order_by_unary_calls():
     async with leading(UnaryFollower()) as leader:
         leader.send(1, 2, 3)

@@ -9,14 +9,25 @@ import anyio
 import pytest
 
 from orbit_net._cluster.raft import snapshot_intake
+from orbit_net._cluster.raft.consensus import position
 from orbit_net._cluster.raft.snapshot_intake import ReceivedState
 from orbit_net._cluster.raft.storage.encoding import encode_membership
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto, SnapshotChunkProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-from orbit_net.raft import DurableStorage, Membership, RaftConfig
+from orbit_net.raft import (
+    DurableStorage,
+    GrpcRaftTransport,
+    KeyValueStore,
+    Membership,
+    RaftConfig,
+    RaftConsensus,
+    RaftService,
+)
 from orbit_net.status import Status
+from orbit_net.testing import ChannelFor
 from support.machine import needs_proc
 from support.raftmembers import CONFIG, running
 from support.settle import until
@@ -127,6 +138,21 @@ async def test_aborted_snapshot_transfer_leaves_no_temporary_file(tmp_path, monk
             assert await refusal(stub.install_snapshot(pieces(), **options)) is expected
         await until(lambda: not files(tmp_path) and "idle" in repr(member.consensus.snapshots))
         await member.kv.put("x", 2)
+
+
+async def test_snapshot_from_the_leader_of_the_current_term_is_installed_with_all_its_chunks():
+    own, store = NodeId("a"), KeyValueStore()
+    consensus = RaftConsensus(own, [own, NodeId("b")], CONFIG, state_machine=store)
+    async with consensus, ChannelFor([RaftService(consensus)]) as channel:
+        await consensus.start(GrpcRaftTransport(own, {}))
+        stub = RaftConsensusStub(channel)
+        await stub.append_entries(AppendEntriesRequestProto(term=9, leader_id="b", context=1), timeout=HANG)
+        assert consensus.get_current_term() == 9
+        chunks = [head(9), SnapshotChunkProto(data=b'{"x":'), SnapshotChunkProto(data=b" 1}")]
+        response = await stub.install_snapshot(chunks, timeout=HANG)
+        assert (response.success, response.match_index) == (True, 99)
+        await until(lambda: position(consensus).applied == 99)
+        assert store.values == {"x": 1}
 
 
 async def test_snapshot_transfer_is_rejected_midway_when_a_newer_term_starts(tmp_path):
