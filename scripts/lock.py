@@ -3,6 +3,8 @@
 import json
 import subprocess
 import sys
+import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -16,14 +18,31 @@ MARKERS = {
 }
 
 
-def newest(*groups: str, alone: bool = False) -> list[str]:
-    """Return a pin for each package that the ``groups`` need, and unless ``alone`` this project and its extras."""
-    command = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--ignore-installed", "--report=-"]
-    # The resolver would otherwise try to build its old source distributions, which fails.
-    command.append("--only-binary=grpcio-observability")
+def newest(
+    *groups: str,
+    alone: bool = False,
+    kept: Sequence[str] = (),
+    python: str = sys.executable,
+    options: Sequence[str] = (),
+) -> list[str]:
+    """Return a pin for each package that the dependency groups need.
+
+    Args:
+        groups: Dependency groups of pyproject.toml.
+        alone: Leave out this project and its extras.
+        kept: Pins that must not change.
+        python: The interpreter to resolve for.
+        options: More options of ``pip install``.
+    """
+    command = [sys.executable, "-m", "pip", f"--python={python}", "install", "--quiet", "--dry-run", "--report=-"]
+    # The resolver would otherwise try to build old source distributions of grpcio-observability, which fails.
+    command += ["--ignore-installed", "--only-binary=grpcio-observability", *options]
     project = [] if alone else [".[cli,compiler,otel,postgres,prometheus,trio]", "pip"]
     wanted = [*(f"--group={group}" for group in groups), *project]
-    done = subprocess.run([*command, *wanted], cwd=ROOT, stdout=subprocess.PIPE, check=True)
+    with tempfile.TemporaryDirectory() as folder:
+        constraints = Path(folder, "constraints.txt")
+        constraints.write_text("".join(kept), "utf-8")
+        done = subprocess.run([*command, "-c", constraints, *wanted], cwd=ROOT, stdout=subprocess.PIPE, check=True)
     packages = (package["metadata"] for package in json.loads(done.stdout)["install"])
     pins = {package["name"].lower().replace("_", "-"): package["version"] for package in packages}
     return [
@@ -43,7 +62,8 @@ def write(path: str, head: str, pins: list[str], wanted: set[str]) -> None:
 
 if __name__ == "__main__":
     # Resolved together, because grpcio-observability needs one exact grpcio.
-    pins, pure = newest(*GROUPS), names(newest("pure"))
+    pins = newest(*GROUPS)
+    pure = names(newest("pure", kept=pins))  # what a package requires depends on its version
     write("constraints.txt", HEAD, pins, pure)
     head = "# The versions of all other packages in .venv-full and .venv-sdks (`make lock`).\n"
     write("tests/constraints.txt", head, pins, names(pins) - pure)
