@@ -17,6 +17,7 @@ from random import Random
 import pytest
 from hypothesis import is_hypothesis_test, seed, settings
 
+from support import cpu_limits
 from support.platforms import WINDOWS, WINE
 from support.seeding import FIXED_SEED, SEED, seed_randomness
 
@@ -108,6 +109,10 @@ def seeded_randomness(request):
         run_seed = FIXED_SEED if "repeatable" in request.fixturenames else SEED
         seed_randomness(monkeypatch, request.node.name, run_seed)
         yield
+
+
+def pytest_runtest_setup(item):
+    cpu_limits.may_measure_time = any(marker.name in ("stress", "timed") for marker in item.iter_markers())
 
 
 @pytest.fixture(params=["asyncio", "trio"])

@@ -443,7 +443,7 @@ async def test_stop_does_not_wait_for_a_slow_cleanup(grpc, aio):
         await anyio.wait_all_tasks_blocked()
 
 
-@pytest.mark.slow
+@pytest.mark.timed
 async def test_teardown_does_not_wait_for_a_silent_peer(grpc, aio):
     async with serving_aio(grpc) as (server, _, port):
         with socket.create_connection(("127.0.0.1", port)), socket.create_server(("127.0.0.1", 0)) as silent:

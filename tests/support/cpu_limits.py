@@ -1,4 +1,7 @@
-"""CPU time and memory limits for tests. Time limits scale with the machine's speed and load."""
+"""Limits on CPU time, function calls and memory. Time limits scale with the machine's speed and load.
+
+A busy machine can still break a time limit, so only tests outside the gate may measure time.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,8 @@ __all__ = ["Stopwatch", "best", "cheap", "few_calls", "slowness", "traced", "wit
 
 _NOMINAL = 0.015
 """Seconds that the yardstick takes on the machines that the limits of the tests were written down on."""
+may_measure_time = True
+"""False while a test runs that is marked neither ``timed`` nor ``stress``."""
 
 
 class Stopwatch:
@@ -19,6 +24,7 @@ class Stopwatch:
     seconds = 0.0
 
     def __enter__(self):
+        assert may_measure_time, "limit a count instead, or mark the test as timed"
         gc.collect()
         self._collected = gc.isenabled()
         gc.disable()

@@ -22,10 +22,10 @@ HOUR = 3_600.0
 
 @pytest.fixture
 def no_real_time():
-    """Fails a test that takes long in real time."""
+    """Fails a test that has waited in real time. Each such test waits for a virtual minute or more."""
     began = time.monotonic()
     yield
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - began < 60
 
 
 class Sleepy(Echo):

@@ -99,6 +99,7 @@ async def test_state_store_timeout_means_not_applied_before_sql_commit_and_unkno
         assert (await reader.load("A/a") is not None) == is_applied
 
 
+@pytest.mark.slow
 async def test_closing_the_state_store_fails_queued_commits_and_reports_the_running_one_as_unknown(
     tmp_path, monkeypatch
 ):
@@ -107,7 +108,7 @@ async def test_closing_the_state_store_fails_queued_commits_and_reports_the_runn
     async def commit(actor):
         found.extend(await outcomes((store, [Write(actor, 0, 0, b"1")])))
 
-    async with store_of(data=tmp_path) as store:
+    async with store_of(data=tmp_path, state={"timeout": 3}) as store:  # closing waits that long
         await store.prepare()
         async with stalled(monkeypatch, "commit") as reached, anyio.create_task_group() as tasks:
             tasks.start_soon(commit, "A/running")

@@ -10,6 +10,7 @@ from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._cluster.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, Conflict, Due, Fenced, Record, Write
 from support.keyspace_cluster import keyspace_cluster
 from support.state_stores import keyspace_store, new_namespace, outcomes, store_of
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 
@@ -156,7 +157,7 @@ async def test_state_store_snapshot_ignores_later_commits(stores):
     found = await outcomes(*((one, [Write(actor, 0, 0, b"1")]) for actor in actors))
     async with aclosing(one.snapshot()) as pages:
         records = list(await anext(pages))
-        with anyio.fail_after(5):
+        with anyio.fail_after(HANG):
             await other.commit([Write(actors[-1], found[-1][0], 0, b"2"), Write("B/new", 0, 0, b"2")])
         records += [record async for page in pages for record in page]
     assert [(record.actor, record.data) for record in records] == [(actor, b"1") for actor in actors]

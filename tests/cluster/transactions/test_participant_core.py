@@ -26,7 +26,7 @@ from orbit_net.transactions import (
     Vote,
     VoteKind,
 )
-from support.cpu_limits import cheap
+from support.cpu_limits import few_calls
 
 HERE, COORDINATOR = NodeId("n1"), NodeId("n9")
 CONFIG = ParticipantConfig(ask_initial=1.0, ask_max=4.0, remembered=4)
@@ -439,7 +439,7 @@ def test_transaction_lookup_stays_fast_with_a_large_history():
     applied = [(A, id_at(number)) for number in range(10_000)]
     core = ParticipantCore(HERE, ParticipantConfig(), {"Account": Account()})
     core.recover(Stored(applied=applied), 0.0)
-    with cheap(seconds=0.1):
+    with few_calls(20_000):
         for _, identity in applied[:1_000]:
             assert core.actors_of(identity) == [A]
 

@@ -46,7 +46,7 @@ from orbit_net.transactions import (
     VoteKind,
     coordinator_of,
 )
-from support.cpu_limits import best, within
+from support.cpu_limits import few_calls
 from support.txnet import BankAccount
 
 pytestmark = pytest.mark.anyio
@@ -258,7 +258,8 @@ def test_splitting_a_prepare_among_9000_targets_is_fast():
     targets = [AddressableReference("Account", StringKey(str(number))) for number in range(9_000)]
     prepare = Prepare(ID, tuple(operation(str(number), target) for number, target in enumerate(targets)))
     assert [[each.operation_id for each in own.operations] for own in prepare.for_each(targets)[:2]] == [["0"], ["1"]]
-    assert within(best(lambda: prepare.for_each(targets), 3), 0.5)
+    with few_calls(20 * len(targets)):
+        prepare.for_each(targets)
 
 
 async def test_broadcast_to_over_1000_targets_is_rejected_before_any_delivery():

@@ -148,6 +148,7 @@ def test_regenerating_the_protos_of_earlier_releases_changes_no_name(release, tm
         assert names <= _public_names(path.read_text("utf-8"))
 
 
+@pytest.mark.timed
 def test_2000_colliding_messages_generate_in_3_seconds_of_cpu(tmp_path):
     fields = "int32 id = 1; string from = 2; repeated bytes data = 3;"
     pairs = (f"message M{n} {{ message Part {{ {fields} }} }} message M{n}Part {{ {fields} }}" for n in range(667))

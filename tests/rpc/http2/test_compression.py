@@ -115,18 +115,25 @@ def test_input_spanning_many_decompression_steps_is_restored(encoding):
 @pytest.mark.cpython
 @pytest.mark.parametrize("encoding", ENCODINGS)
 def test_decompression_bomb_uses_no_more_memory_than_the_limit(encoding):
-    """CVE-2024-37168: 1 GiB of zeros under a limit of 4 MiB takes 4 MiB and little time."""
+    """CVE-2024-37168: 1 GiB of zeros under a limit of 4 MiB takes 4 MiB."""
     limit = 4 * MIB
     message = bomb(encoding, 1024 * MIB)
     assert len(message) < limit
-    with Stopwatch() as watch:
-        fault(message, encoding, limit)
-    assert within(watch.seconds, 1)
     with traced() as memory:
         error = fault(message, encoding, limit)
         _, peak = memory()
     assert error.status is Status.RESOURCE_EXHAUSTED
     assert peak < limit + 200_000
+
+
+@pytest.mark.timed
+@pytest.mark.cpython
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_decompression_bomb_is_rejected_within_a_second(encoding):
+    message = bomb(encoding, 1024 * MIB)
+    with Stopwatch() as watch:
+        fault(message, encoding, 4 * MIB)
+    assert within(watch.seconds, 1)
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)

@@ -222,7 +222,7 @@ def bombs_of(shape):
 
 @pytest.mark.slow
 @SECURED
-@pytest.mark.parametrize("what", ["CPU", "memory"])
+@pytest.mark.parametrize("what", [pytest.param("CPU", marks=pytest.mark.timed), "memory"])
 @pytest.mark.parametrize("shape", BOMBS)
 async def test_compression_bombs_are_cheap_and_do_not_block_other_actor_calls(secured, what, shape):
     bombs = bombs_of(shape)
@@ -243,7 +243,7 @@ async def test_compression_bombs_are_cheap_and_do_not_block_other_actor_calls(se
 
 @pytest.mark.slow
 @SECURED
-@pytest.mark.parametrize("what", ["CPU", "memory"])
+@pytest.mark.parametrize("what", [pytest.param("CPU", marks=pytest.mark.timed), "memory"])
 async def test_stream_over_its_memory_quota_is_rejected_while_others_are_served(secured, what):
     question = partial(invocation, method="wait", arguments=json.dumps(["g", "x" * 50_000]))
     questions = [question(number, f"k{number}", source="somebody") for number in range(300)]
@@ -326,7 +326,7 @@ async def test_responses_over_the_memory_quota_are_dropped_and_reported_as_lost(
 # --- actors that nobody needs --------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.timed
 @SECURED
 @pytest.mark.parametrize("source", [None, "somebody"])
 @pytest.mark.parametrize("far", [True, False], ids=["far", "near"])

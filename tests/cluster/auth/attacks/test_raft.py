@@ -23,7 +23,7 @@ from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.raft import Membership
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
-from support.cpu_limits import cheap
+from support.cpu_limits import cheap, few_calls
 from support.raft_attacker import attacked
 from support.raftmembers import running
 from support.rawpeer import HELLO, RawPeer, message, request_headers
@@ -56,7 +56,7 @@ def heartbeat(name, term, **fields):
 async def test_raft_message_with_the_maximum_term_from_an_outsider_is_denied(security, name):
     async with attacked(security) as scene:
         stub, refused = scene.stub, scene.refused
-        with cheap():
+        with few_calls(500_000):
             assert await scene.call(stub.append_entries, heartbeat(name, HIGHEST)) is Status.PERMISSION_DENIED
             for message in (
                 PeerMessageProto(append_request=heartbeat(name, HIGHEST)),
@@ -76,7 +76,7 @@ async def test_raft_message_with_the_maximum_term_from_an_outsider_is_denied(sec
 async def test_outsider_cannot_win_a_vote_by_faking_a_leadership_transfer(security, name):
     async with attacked(security) as scene:
         term = scene.victim.consensus.get_current_term()
-        with cheap():
+        with few_calls(2_500_000):
             for ahead in range(1, 100):
                 request = VoteRequestProto(term=term + ahead, candidate_id=name, transfer=True, keeps_log=True)
                 answer = await scene.call(scene.stub.request_vote, request)
@@ -114,7 +114,7 @@ async def test_snapshot_from_an_outsider_is_denied_before_it_is_fully_sent(secur
 
     sent = []
     async with attacked(security) as scene:
-        with cheap():
+        with few_calls(500_000):
             assert await scene.call(scene.stub.install_snapshot, pieces()) is Status.PERMISSION_DENIED
         assert len(sent) < 100
 
@@ -156,7 +156,7 @@ def _numbers(answer):
     return [] if isinstance(answer, Status) else [value for value in vars(answer).values() if isinstance(value, int)]
 
 
-@pytest.mark.slow
+@pytest.mark.timed
 async def test_raft_compression_bombs_are_rejected_cheaply(security):
     entry = LogEntryProto(term=9, index=1, command="0" * (15 * MIB))
     append = heartbeat("a", 9, entries=[entry])

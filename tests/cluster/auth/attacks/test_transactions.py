@@ -146,7 +146,7 @@ async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
         cluster,
         stub,
     ):
-        with cheap():
+        with few_calls(2_500_000):
             for number in range(300):
                 name = NAMES[number % len(NAMES)]
                 message = prepare(identity(name, log_id=number % 2, previous_attempts=FAR), account("b"))
@@ -223,7 +223,7 @@ async def test_outsider_cannot_vote_or_acknowledge_for_a_participant(secure):
         await coordinator.abort_transaction(ours)
 
 
-@pytest.mark.slow
+@pytest.mark.timed
 async def test_broadcast_to_9000_targets_is_rejected_cheaply(secure):
     actors = [account("b", number) for number in range(9_000)]
     targets = [Target(actor_type=actor.addressable_type, actor_key=str(actor.key)) for actor in actors]
@@ -284,7 +284,7 @@ async def test_outsider_cannot_prepare_or_commit_through_the_2pc_message_stream(
         assert (cluster.balance("b"), cluster.nodes["b"].participants.in_doubt) == (100, 0)
 
 
-@pytest.mark.slow(all_loops=True)
+@pytest.mark.timed
 async def test_2pc_message_stream_rejects_a_changed_sender_and_oversized_frames():
     async with attacked(None) as (_, stub):
         stub = TransactionExchangeStub(stub.channel)
@@ -321,7 +321,7 @@ async def test_2pc_message_stream_applies_backpressure_when_responses_are_not_re
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("what", ["CPU", "memory"])
+@pytest.mark.parametrize("what", [pytest.param("CPU", marks=pytest.mark.timed), "memory"])
 async def test_flood_of_2pc_prepares_naming_a_down_coordinator_is_rejected_cheaply(what):
     async with attacked(None) as (cluster, stub):
         stub = TransactionExchangeStub(stub.channel)

@@ -322,7 +322,7 @@ def cost(pick, number=5_000):
     return best(work, 5) / number * 1e6
 
 
-@pytest.mark.slow
+@pytest.mark.timed
 @pytest.mark.parametrize("count", [10, 10_000])
 def test_picking_algorithms_take_under_20_microseconds_per_pick(count, random):
     items = [Busy(number % 7) for number in range(count)]

@@ -173,6 +173,7 @@ async def test_second_concurrent_socket_receive_raises_busy_resource_error():
     assert received == [b"for the first"]
 
 
+@pytest.mark.timed
 async def test_unread_readable_socket_does_not_spin_the_event_loop():
     async with pair() as (near, far):
         await far.send(b"first")
