@@ -66,6 +66,7 @@ requested the task throws the CancelledError into the handler                   
 pending   the handler awaits outside its own shields, so we call ``Task.cancel()``  delivered
 pending   the handler awaits inside a shield or a cancelled scope of its own        pending
 pending   the task throws a CancelledError that anyio has raised for ``outer``      delivered
+pending   such an exception of a worker thread is raised inside the handler         delivered
 any       the timer fires                                                           expired
 ========= ========================================================================= ==========
 
@@ -98,18 +99,26 @@ So :class:`Cancellation` hides the call's cancellation for a moment: ``inner`` i
 until its next await. The timeout's scope then catches its exception as usual. This is the only time that ``inner`` is a
 shield in the state *pending*.
 
-One dependence on anyio's internals
------------------------------------
+Two dependences on anyio's internals
+------------------------------------
 
 :meth:`Cancellation.throw` must recognise a CancelledError that anyio has raised for ``outer``. The exception identifies
 its scope only in its text, which is "Cancelled via cancel scope" and the scope's address. So the method searches that
 text for the address of ``outer``. ``tests/support/tricks.py`` lists this dependence, and a test fails if anyio changes
 the text.
+
+A worker thread gets such an exception from ``from_thread.check_cancelled()``. From anyio 4.17 on, ``run_sync`` raises
+it in the middle of a step of the handler, so it never passes through ``throw``. But on its way out it leaves the shield
+of ``run_sync``, and anyio then reads ``inner.cancel_called`` to resume the delivery. In the state *pending*, ``inner``
+is therefore of a subclass that checks at each such read which exception is being handled. If anyio does not read it,
+the handler's next await is cancelled, as after a thread that has returned normally.
 """
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
+from functools import cache
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -130,6 +139,9 @@ _RETRY_INTERVAL: Final = 0.1
 
 Running: TypeAlias = "tuple[Any, Steps]"
 """The asyncio task that runs a handler, and the handler's coroutine."""
+
+_pending: Final[dict[CancelScope, Cancellation]] = {}
+"""The cancellations that started in the state *pending*, by ``inner`` scope, until their handlers end."""
 
 
 class Cancellation:
@@ -158,6 +170,10 @@ class Cancellation:
         inner.shield = self._delivered
         if not self._delivered:
             self._task.get_loop().call_later(_RETRY_INTERVAL, self._repeat)
+            _pending[inner] = self
+            scope_class: Any = type(inner)
+            with suppress(TypeError):  # a later anyio may allow no subclass
+                inner.__class__ = _observed(scope_class)
 
     def _repeat(self) -> None:
         """Have anyio cancel the tasks that ``from_thread.run`` has started since, which would spin on a free lock."""
@@ -192,6 +208,17 @@ class Cancellation:
         finally:
             del error  # avoid a reference cycle with this frame
 
+    def notice_exception(self) -> None:
+        """Count the cancellation as delivered if the caller is the handler, and is handling its CancelledError."""
+        error = sys.exception()
+        if self._delivered or error is None or type(error) is not asyncio_module().CancelledError:
+            return
+        with suppress(RuntimeError):  # the caller is a worker thread
+            if asyncio_module().current_task() is self._task and names_scope(error, self._outer):
+                self._delivered = True
+                self._inner.shield = True
+                error.args = ()  # a task group of anyio would suppress anyio's own exception
+
     def _suspended(self, awaited: Any) -> Any:
         """Deliver the cancellation, unless the handler waits in a shielded or cancelled scope of its own."""
         self._is_first_step = False
@@ -220,6 +247,7 @@ class Cancellation:
         """Stop, because the handler has ended and exited ``inner``."""
         self._delivered = True
         self._timer.cancel()
+        _pending.pop(self._inner, None)
         cancelled_once.difference_update((self._outer, id(self._task)))
         if self._native:
             self._task.uncancel()
@@ -229,6 +257,22 @@ class Cancellation:
     def __getattr__(self, name: str) -> Any:
         """Return the coroutine's ``cr_frame``, ``cr_await`` and the like, which debuggers follow."""
         return getattr(self._work, name)
+
+
+@cache
+def _observed(scope_class: Any) -> Any:
+    """Return a subclass of anyio's cancel scope that notifies its cancellation when ``cancel_called`` is read."""
+
+    class ObservedScope(scope_class):  # type: ignore[misc]
+        __slots__ = ()
+
+        @property
+        def cancel_called(self) -> bool:
+            if (cancellation := _pending.get(self)) is not None:
+                cancellation.notice_exception()
+            return bool(super().cancel_called)
+
+    return ObservedScope
 
 
 def names_scope(error: BaseException, scope: CancelScope) -> bool:

@@ -57,6 +57,85 @@ async def test_thread_that_polls_sees_the_cancellation(rule, abandon, anyio_back
     assert ("cleaned" in events) == ((rule, anyio_backend_name) == ("once", "asyncio"))
 
 
+async def in_task_group(work):
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(anyio.sleep_forever)
+        await work()
+
+
+async def beside_another_thread(work):
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(work)
+        await work()
+
+
+async def in_generator(work):
+    async def rows():
+        yield await work()
+
+    async for _ in rows():
+        pass
+
+
+async def with_timeout(work):
+    with anyio.fail_after(10 * HANG):
+        await work()
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.parametrize(
+    "around", [lambda work: work(), in_task_group, beside_another_thread, in_generator, with_timeout]
+)
+async def test_cleanup_runs_after_a_thread_has_raised_the_cancellation(around, anyio_backend):
+    events, test_ended = [], threading.Event()
+
+    def poll():
+        events.append("started")
+        while not test_ended.wait(0.001):
+            anyio.from_thread.check_cancelled()
+
+    async def work():
+        try:
+            await around(lambda: anyio.to_thread.run_sync(poll))
+            events.append("continued")
+        finally:
+            async with anyio.Lock():
+                await anyio.sleep(0.001)
+            events.append("rolled back")
+
+    try:
+        await cancel_when(lambda: events, work, "once")
+    finally:
+        test_ended.set()
+    assert set(events) == {"started", "rolled back"}
+
+
+@pytest.mark.parametrize("rule", ["once", "anyio"])
+async def test_handler_is_still_cancelled_if_its_thread_catches_the_cancellation(rule):
+    events, test_ended = [], threading.Event()
+
+    def poll():
+        events.append("started")
+        try:
+            while not test_ended.wait(0.001):
+                anyio.from_thread.check_cancelled()
+        except BaseException:  # noqa: BLE001 - the class depends on the event loop
+            with pytest.raises(BaseException, match=r"(?i)cancel"):
+                anyio.from_thread.check_cancelled()
+        return "partial result"
+
+    async def work():
+        events.append(await anyio.to_thread.run_sync(poll))
+        await anyio.lowlevel.checkpoint()
+        events.append("continued")
+
+    try:
+        await cancel_when(lambda: events, work, rule)
+    finally:
+        test_ended.set()
+    assert events == ["started", "partial result"]
+
+
 @pytest.mark.slow
 async def test_lock_that_a_thread_takes_on_the_loop_sees_the_cancellation():
     events = []
