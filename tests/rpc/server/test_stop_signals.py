@@ -203,6 +203,34 @@ def test_second_ctrl_c_ends_a_lifespan_that_waits_for_a_thread(serve, step, firs
     assert program.process.wait(HANG) in (128 + signal.SIGINT, -signal.SIGINT)
 
 
+@pytest.mark.parametrize("handler", ["lambda *_: interrupted()", "signal.default_int_handler"])
+def test_two_ctrl_c_do_not_end_a_lifespan_that_handles_them(serve, handler):
+    importing = """
+from orbit_net._base import termination
+from orbit_net._tools.cli.node import startup
+termination._DUPLICATE_WINDOW = startup._INTERRUPT_TIMEOUT = 0
+
+def interrupted():
+    raise KeyboardInterrupt
+
+def prompt():
+    try:
+        say("prompt")
+        while True:
+            time.sleep(0.01)
+    except KeyboardInterrupt:
+        pass
+"""
+    start = f"signal.signal(signal.SIGINT, {handler}); prompt(); prompt(); prompt()"
+    program = serve("server", importing=importing, start=start)
+    for count in (1, 2):
+        program.wait_for("<prompt>", count)
+        program.terminate(signal.SIGINT)
+    program.wait_for("<prompt>", 3)
+    program.terminate_again(signal.SIGINT)
+    program.wait_for("serving on")
+
+
 def test_handler_that_the_lifespan_installs_is_kept(serve):
     program = serve("server", start="signal.signal(signal.SIGTERM, lambda *_: say('mine'))")
     program.wait_for("serving on")

@@ -94,8 +94,15 @@ class CommandStartup(Startup):
             with suppress(RuntimeError):  # the loop has closed
                 self._call_soon(self._on_loop_run)
             call_later(STOP_TIMEOUT, self._exit_if_unhandled)
-        elif number == signal.SIGINT and self._loop_handles_interrupts():
+        elif number == signal.SIGINT and (self._loop_handles_interrupts() or self._is_loop_ending()):
             self._count_interrupt()
+
+    def _is_loop_ending(self) -> bool:
+        """Return whether Python's handler is back after a Ctrl-C that the event loop has handled.
+
+        On a second Ctrl-C, ``asyncio.run`` restores it, usually before the thread runs, and then waits for its tasks.
+        """
+        return self._interrupted_at is not None and signal.getsignal(signal.SIGINT) is signal.default_int_handler
 
     def _count_interrupt(self) -> None:
         if self._interrupted_at is None:
