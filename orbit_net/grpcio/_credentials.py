@@ -13,7 +13,7 @@ import anyio
 
 from orbit_net import client, errors
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.threads import run_blocking
+from orbit_net._base.aio.threads import run_provider
 from orbit_net.grpcio._common import to_native, unsupported
 from orbit_net.grpcio._cython.cygrpc import CompositeChannelCredentials
 from orbit_net.grpcio._interfaces import AuthMetadataContext, AuthMetadataPluginCallback
@@ -64,7 +64,7 @@ class _Plugin:
         invoke = partial(self._variables.copy().run, self._metadata_plugin, context, callback)
         try:
             if self._blocking:
-                await run_blocking(invoke)
+                await run_provider(self._metadata_plugin, invoke)
             else:
                 invoke()
         except Exception as error:  # noqa: BLE001 - application code

@@ -9,9 +9,14 @@ import sys
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
-import anyio
-
-from orbit_net._rpc.transport.sockets.binding import NO_SUCH_FAMILY, BindOptions, Endpoint, bind_endpoints, endpoints_of
+from orbit_net._rpc.transport.sockets.binding import (
+    NO_SUCH_FAMILY,
+    BindOptions,
+    Endpoint,
+    address_info,
+    bind_endpoints,
+    endpoints_of,
+)
 from orbit_net.net import TcpAddress, UnixAddress
 
 if TYPE_CHECKING:
@@ -61,14 +66,13 @@ async def bound(
     seen: set[Endpoint] = set()
     with ExitStack() as opened:
         for name in names:
-            found = await anyio.getaddrinfo(
-                name or None, port or 0, family=family, type=socket.SOCK_STREAM, flags=flags
-            )
+            found = await address_info(name or None, port or 0, family=family, kind=socket.SOCK_STREAM, flags=flags)
             endpoints = [endpoint for endpoint in endpoints_of(found) if endpoint not in seen]
             if not endpoints:
                 continue
             seen.update(endpoints)
-            number = found[0][4][1]  # the port may have been given as a string
+            # The port may have been given as a string. An address of a family that Python lacks has none.
+            number = next(address[1] for *_, address in found if isinstance(address[0], str))
             try:
                 sockets += map(opened.enter_context, bind_endpoints(endpoints, number, options))
             except OSError as error:

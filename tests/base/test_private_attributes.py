@@ -307,6 +307,15 @@ def test_anyio_keeps_its_asyncio_backend_in_a_private_module():
     assert issubclass(import_module("anyio._backends._asyncio").backend_class, anyio.abc.AsyncBackend)
 
 
+@relies_on("_reset_threadpool_after_fork")
+def test_anyio_has_a_fork_hook_if_event_loops_share_its_worker_threads():
+    """_base/aio/threads.py: calls it after a fork from C."""
+    first, second = (anyio.run(anyio.to_thread.run_sync, threading.current_thread) for _ in range(2))
+    if first is second:
+        import_module("anyio._backends._asyncio")._reset_threadpool_after_fork()
+        assert anyio.run(anyio.to_thread.run_sync, threading.current_thread) is not first
+
+
 @relies_on("_overlapped", "_winapi")
 @pytest.mark.skipif(sys.platform != "win32", reason="not applicable: only Windows has these modules")
 def test_windows_modules_can_accept_a_connection_and_wait_for_a_process():

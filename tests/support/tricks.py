@@ -1,6 +1,6 @@
 """The modules of the package that read stack frames, patch the classes of others or use their private names.
 
-Two further kinds are listed too: the search in an exception's text, and placeholders that are passed to a hook.
+Further kinds are listed too: the search in an exception's text, observed calls, and placeholders passed to a hook.
 
 ``tests/base/test_tricks.py`` fails if the package and these lists differ. Prefer a public interface to a new entry.
 Each private name also needs a probe in ``tests/base/test_private_attributes.py``.
@@ -30,6 +30,11 @@ EXCEPTION_TEXTS = {
 }
 """Decisions that depend on the wording of another library's exception. Each needs a probe of that wording."""
 
+OBSERVED = {
+    "_rpc/cancellation.py": "sees a thread's CancelledError when anyio reads cancel_called of a subclass of its scope",
+}
+"""Decisions that depend on when another library calls our code. The probe is ``test_cancelled_work.py``."""
+
 PLACEHOLDERS = {
     "_cluster/actors/durable/schema/step_probe.py": "calls upgrade_state with placeholders for stored values",
 }
@@ -53,6 +58,7 @@ OWN_CLASSES = {
 OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
     "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
+    "_base/aio/threads.py": {"_reset_threadpool_after_fork"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
     "_rpc/codec/merging/betterproto.py": {"_betterproto"},
     "_rpc/codec/merging/buf.py": {"_from_binary", "_merge_from_binary"},

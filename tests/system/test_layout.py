@@ -13,7 +13,7 @@ IMPURE = {"anyio", "asyncio", "logging", "os", "random", "select", "socket", "ss
 ALLOWED = {ROOT / "_rpc/codec/json/plugin_names.py": {"logging"}}
 """A codec returns only the message, so it has no other way to warn of a field that a peer may lose."""
 ASYNCHRONOUS = (ast.AsyncFunctionDef, ast.AsyncFor, ast.AsyncWith, ast.Await)
-OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_listener"}
+OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_listener", "from_socket"}
 
 
 @pytest.mark.slow

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 import anyio.lowlevel
-from anyio import to_thread
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
@@ -130,7 +129,7 @@ class HomeDirectory:
         """Open the record and ``transactions``, and compare them. Raises :class:`StorageError`."""
         # A new folder is marked as fresh before it gets a vote log. An existing log comes first, so that nothing is
         # written into a folder that it refuses.
-        has_log = self._store is not None and await to_thread.run_sync(self._store.has_vote_log)
+        has_log = self._store is not None and await run_to_completion(self._store.has_vote_log)
         if has_log:
             await transactions.open()
         if self._store is not None:
@@ -160,7 +159,7 @@ class HomeDirectory:
         """Close the record's log."""
         if self._store is not None:
             with anyio.CancelScope(shield=True):
-                await to_thread.run_sync(self._store.close)
+                await run_to_completion(self._store.close)
 
     async def run(self) -> None:
         """Send the view to each node that may lack it, until cancelled."""
@@ -191,7 +190,7 @@ class HomeDirectory:
             record = core.advance(self.addresses.keys()) if change is None else change(core.record)
             if record != core.record and self._store is not None:
                 try:
-                    await to_thread.run_sync(self._store.save, record)
+                    await run_to_completion(self._store.save, record)
                 except StorageError as error:
                     self.failure = error
                     self._refresh()

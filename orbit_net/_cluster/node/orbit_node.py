@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
-from anyio import to_thread
 
 from orbit_net._base.aio.closing import run_close, wait_for_close
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.contracts import plain
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
@@ -282,7 +282,7 @@ class OrbitNode(Openable):
     async def _open_parts(self) -> None:
         check_security(self._parts, authenticates=self._authenticates, unguarded_services=self._unguarded_services)
         if self.config.folder is not None:
-            await to_thread.run_sync(check_folder, Path(self.config.folder), NODE)
+            await run_to_completion(check_folder, Path(self.config.folder), NODE)
         self._links.open()
         # Metrics open first, so that they count everything.
         if self._page is None:

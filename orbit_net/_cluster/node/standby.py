@@ -18,7 +18,6 @@ from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
-from anyio import to_thread
 
 from orbit_net._base.aio.lifecycle import close_in_turn, detach_from_root
 from orbit_net._base.aio.tasks import TaskOwner
@@ -140,7 +139,7 @@ class Standby(Feature):
     async def load(self) -> TransactionFeature:
         """Do what :meth:`get` does, but import in a thread: a stall of the event loop could start an election."""
         if self._built is None:
-            await to_thread.run_sync(import_module, _MODULE)
+            await run_to_completion(import_module, _MODULE)
         return self.get()
 
     def _wake(self) -> None:
@@ -200,7 +199,7 @@ class Standby(Feature):
     async def _close_logs(self) -> None:
         if self._logs is not None:
             with anyio.CancelScope(shield=True):
-                await to_thread.run_sync(self._logs.close)
+                await run_to_completion(self._logs.close)
 
     @property
     def needs_server(self) -> bool:

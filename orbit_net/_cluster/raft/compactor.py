@@ -6,10 +6,11 @@ import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from anyio import from_thread, to_thread
+from anyio import from_thread
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.core.messages import Snapshot
@@ -128,7 +129,7 @@ class Compactor:
     async def _store(self, snapshot: Snapshot, pieces: _Pieces, first: int) -> BaseException | None:
         if self._storage.blocking:
             drawn = replace(snapshot, data=pieces.from_thread())
-            return await to_thread.run_sync(raised_by, lambda: self._storage.compact(drawn, first))
+            return await run_to_completion(raised_by, lambda: self._storage.compact(drawn, first))
         data = []
         try:
             while (piece := pieces.draw()) is not None:

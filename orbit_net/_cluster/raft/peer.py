@@ -9,10 +9,10 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
-from anyio import to_thread
 
 from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.gather import run_then_cancel
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.raft.convert import (
@@ -310,7 +310,7 @@ class RaftPeer:
             membership=encode_membership(snapshot.membership),
         )
         pieces = iter(snapshot.data)
-        while data := await to_thread.run_sync(_read, pieces):
+        while data := await run_to_completion(_read, pieces):
             self._largest = max(self._largest, len(data))
             for start in range(0, len(data), _CHUNK):
                 yield SnapshotChunkProto(data=data[start : start + _CHUNK])

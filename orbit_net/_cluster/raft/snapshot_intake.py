@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Final
 from weakref import finalize
 
 import anyio
-from anyio import to_thread
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.threads import run_to_completion
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
@@ -95,7 +96,7 @@ class SnapshotIntake:
                     raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
                 chunk = await _next(chunks)
                 if chunk is None or len(unwritten) >= _PIECE:  # a switch to a thread costs more than a small chunk
-                    await to_thread.run_sync(state.write, bytes(unwritten))
+                    await run_to_completion(state.write, bytes(unwritten))
                     unwritten.clear()
         except OSError as error:
             state.close()

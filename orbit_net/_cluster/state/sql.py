@@ -9,8 +9,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import anyio
-from anyio import to_thread
 
+from orbit_net._base.aio.threads import run_limited
 from orbit_net._cluster.state.backend import PAGE, Locked, Rejected, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record
 from orbit_net.errors import StorageError
@@ -108,7 +108,7 @@ class _Pool:
         self._timeout = timeout
         self._limiter = anyio.CapacityLimiter(size)
         self._permits: SimpleQueue[None] = SimpleQueue()
-        """One for each connection. A thread keeps its permit after a timeout, but not its share of the limiter."""
+        """One for each connection. A thread keeps its permit after a timeout, but not always its limiter token."""
         for _ in range(size):
             self._permits.put(None)
         self._lock = Lock()
@@ -126,9 +126,7 @@ class _Pool:
         attempt = attempt or _Attempt(self._timeout)
         try:
             with anyio.move_on_after(self._timeout):
-                return await to_thread.run_sync(
-                    self._work, work, attempt, retry, abandon_on_cancel=True, limiter=self._limiter
-                )
+                return await run_limited(self._limiter, self._work, work, attempt, retry)
         finally:
             attempt.abandon()
         raise StorageError(self._timed_out(attempt))
@@ -211,8 +209,7 @@ class _Pool:
             _close_all(idle)
 
         with anyio.move_on_after(self._timeout, shield=True):
-            # With its own limiter, because the application's jobs may have exhausted the default one.
-            await to_thread.run_sync(close, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
+            await run_limited(anyio.CapacityLimiter(1), close)  # hung requests may hold all tokens of the pool
         if must_wait and not self._drained.is_set():
             _log.warning("closing %s timed out after %g s: a request may still write to it", self._name, self._timeout)
 

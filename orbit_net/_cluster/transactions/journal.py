@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 import anyio
 import anyio.lowlevel
-from anyio import to_thread
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
@@ -168,7 +167,7 @@ class Journal(Generic[Record]):
             self._busy = True
             raised = None
             if records:
-                raised = await to_thread.run_sync(raised_by, partial(self._write, records))
+                raised = await run_to_completion(raised_by, partial(self._write, records))
             if raised is not None:
                 self._fail(raised)
                 return
@@ -182,7 +181,7 @@ class Journal(Generic[Record]):
         while self.failure is None:
             while not getattr(self._log, "checkpoint_due", False):  # a user's log need not have checkpoints
                 await self._grown.wait()
-            raised = await to_thread.run_sync(raised_by, self._log.checkpoint)
+            raised = await run_to_completion(raised_by, self._log.checkpoint)
             if raised is not None:
                 self._fail(raised)
 
@@ -220,7 +219,7 @@ class Journal(Generic[Record]):
         if self._log.blocking:
             # Flush even if the caller is being cancelled.
             with anyio.CancelScope(shield=True):
-                await to_thread.run_sync(close)
+                await run_to_completion(close)
         else:
             close()
 

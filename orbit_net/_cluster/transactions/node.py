@@ -5,9 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from anyio import to_thread
-
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, entered_twice, opening
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
 from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog
@@ -138,7 +137,7 @@ class TransactionNode(Openable):
             # Each part uses the earlier ones during recovery, so they open in this order and close in reverse.
             with opening("a transaction node"):
                 if self._folder is not None:
-                    await to_thread.run_sync(check_folder, self._folder, TRANSACTIONS)
+                    await run_to_completion(check_folder, self._folder, TRANSACTIONS)
                 for part in (self.sender, self.participants, self.coordinator):
                     await part.open()
         except BaseException:

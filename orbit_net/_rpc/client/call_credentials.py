@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.threads import run_blocking
+from orbit_net._base.aio.threads import run_provider
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net.errors import ConfigurationError, MetadataError, RpcError
@@ -68,7 +68,8 @@ class CallCredentials:
 
     Args:
         provider: Takes an :class:`AuthContext` and returns metadata or None. An ``async def`` function is awaited on
-            the event loop. Any other function runs in a worker thread, and may block.
+            the event loop. Any other function runs in a worker thread, and may block. Each function can use as many
+            threads as anyio's default limiter allows, but takes none of that limiter's tokens.
         allow_plaintext: Also send the metadata without TLS. By default such a call fails with UNAUTHENTICATED.
     """
 
@@ -103,7 +104,7 @@ class CallCredentials:
     async def _fetch(self, context: AuthContext) -> Any:
         try:
             if self._blocking:
-                result = await run_blocking(lambda: self._provider(context))
+                result = await run_provider(self._provider, lambda: self._provider(context))
             else:
                 result = self._provider(context)
             return await result if isawaitable(result) else result

@@ -61,6 +61,18 @@ def test_several_threads_of_the_child_make_their_first_calls_at_once():
     """)
 
 
+def test_child_makes_a_signed_call_after_the_parent_has_made_one():
+    before = """
+        def signed_call():
+            credentials = client.CallCredentials(lambda _: {"authorization": "a"}, allow_plaintext=True)
+            stub = sync.Stub(channel, credentials=credentials)
+            assert stub._unary_unary("/test.Echo/Unary", b"a", bytes, timeout=60) == b"a"
+
+        signed_call()
+    """
+    check("signed_call()", before)
+
+
 @pytest.mark.parametrize("name", ["channel", "adapter", "server"])
 def test_closing_an_inherited_object_returns(name):
     check(f"{name}.close()")

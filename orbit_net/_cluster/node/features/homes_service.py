@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 import anyio.lowlevel
-from anyio import to_thread
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.auth.member_gate import check_authorized, check_claim
 from orbit_net._cluster.homes.core import merge_states, names
@@ -221,7 +221,7 @@ class HomesService(HomesServiceBase):
                     f"cannot take over transactional state: {source.node.key} is missing from [peers] of "
                     f"{homes.node_id.key}"
                 )
-            stored = await to_thread.run_sync(decode_states, [part.records async for part in requests])
+            stored = await run_to_completion(decode_states, [part.records async for part in requests])
             async with self._receiving:
                 await homes.receive(source)
                 if shards := homes.core.view.shards_on(source.node):
@@ -248,7 +248,7 @@ class HomesService(HomesServiceBase):
         # After an interrupted attempt the log has some of these states already, and they passed this check then.
         theirs = frozenset() if core.record.source == source else shards
         merge = partial(merge_states, ours=core.owned - shards, theirs=theirs, shards=core.record.homes)
-        states = await to_thread.run_sync(merge, present, stored.states)
+        states = await run_to_completion(merge, present, stored.states)
         await homes.update(lambda record: replace(record, source=source))
         await homes.custody.add(replace(stored, states=states))
         await homes.update(lambda record: replace(core.claim(record, shards), source=None, unconfirmed=unconfirmed))
@@ -260,7 +260,7 @@ class HomesService(HomesServiceBase):
         with _statuses():
             parts = [part async for part in requests]
             node = NodeId.parse(parts[0].node if parts else "")
-            stored = await to_thread.run_sync(decode_states, [part.records for part in parts])
+            stored = await run_to_completion(decode_states, [part.records for part in parts])
             async with self._receiving:
                 await homes.publish()
                 if (disagreement := core.disagreement()) is not None:

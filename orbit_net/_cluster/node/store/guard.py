@@ -28,7 +28,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import anyio
-from anyio import to_thread
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import gather
@@ -222,9 +221,9 @@ class StoreGuard:
         """Read the node's record. Raises :class:`StorageError`."""
         self._clock = current_backend().clock
         if self._folder is not None:
-            self._recorded = await to_thread.run_sync(recorded_identity, self._folder)
+            self._recorded = await run_to_completion(recorded_identity, self._folder)
             if self._recorded is not None:
-                save = await to_thread.run_sync(recorded_save, self._folder, self._recorded)
+                save = await run_to_completion(recorded_save, self._folder, self._recorded)
                 if save is not None:
                     self._expected.append(save)
 
@@ -387,7 +386,7 @@ class StoreGuard:
         if self._file is None or self._recorded is None:
             return
         try:
-            inode = (await to_thread.run_sync(self._file.stat)).st_ino
+            inode = (await run_to_completion(self._file.stat)).st_ino
         except FileNotFoundError:
             raise WrongStore(
                 f"this node's actors are in the state store {self._recorded.id}, but {self._file} is missing. "

@@ -19,7 +19,7 @@ import anyio
 from anyio.streams.tls import TLSAttribute
 
 from orbit_net._base.aio.backend import any_loop_runs
-from orbit_net._base.aio.threads import run_apart, run_blocking
+from orbit_net._base.aio.threads import run_apart, run_provider
 from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.permissions import warn_of_readers
@@ -311,7 +311,7 @@ class Credentials:
                 while True:
                     await anyio.sleep(interval)
                     # In a thread: the disk or the provider may hang.
-                    await run_blocking(self._poll)
+                    await run_provider(self, self._poll)
 
     async def _before_handshake(self) -> None:
         try:
@@ -319,7 +319,7 @@ class Credentials:
         except ConfigurationError as error:
             raise ConnectError(f"failed to load the TLS certificates: {error}") from error
         if self.config.poll_interval == 0:
-            await run_blocking(self._poll)
+            await run_provider(self, self._poll)
 
     def _poll(self) -> None:
         # One poll at a time: a provider that hangs holds one thread, and other handshakes use the old certificates.

@@ -17,12 +17,16 @@ import logging
 import socket
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 import anyio.lowlevel
+from anyio.abc import SocketListener
 
+from orbit_net._base.aio.backend import has_custom_resolver
+from orbit_net._base.aio.threads import has_own_executor, look_up_apart
 from orbit_net._rpc.transport.sockets.address import ExplicitIpv6, TcpAddress, parse_address
 
 if TYPE_CHECKING:
@@ -38,7 +42,7 @@ _NO_SUCH_ADDRESS: Final = NO_SUCH_FAMILY | {errno.EADDRNOTAVAIL}
 """Errors for an address that this machine lacks, such as ``::1`` where IPv6 is off."""
 _ATTEMPTS: Final = 10
 """Ephemeral ports to try: one that is free on a host's first address may be in use on its second."""
-_MAX_BACKLOG: Final = 65_536
+MAX_BACKLOG: Final = 65_536
 """The longest accept queue to request. Systems cap it further, but reject a number that overflows a C int."""
 _ALL_ADDRESSES: Final = "*"
 """The host that means all addresses of both families, as in glibc. Other resolvers do not know it."""
@@ -67,13 +71,21 @@ class BindOptions:
     reuse_address: bool | None = None
 
 
+async def as_listener(raw: socket.socket) -> SocketListener:
+    """Wrap a listening socket in a listener that owns it."""
+    expected: object = socket.socket
+    if isinstance(expected, type) and isinstance(raw, expected):
+        return await SocketListener.from_socket(raw)
+    # gevent or a mock has replaced the class that anyio checks for, but anyio also takes a descriptor.
+    return await SocketListener.from_socket(raw.detach() if hasattr(raw, "detach") else raw)
+
+
 # --- resolving ---
 
 
 async def bind(address: TcpAddress, options: BindOptions) -> list[socket.socket]:
     """Return the listening sockets of ``address``, IPv4 first. Raises :class:`OSError`."""
     if address.literal and "%" not in address.host:
-        # asyncio would resolve even this in its default executor, which starts a thread and may be full.
         await anyio.lowlevel.checkpoint()
         family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
         return bind_endpoints([Endpoint(family, address.host)], address.port, options)
@@ -108,12 +120,28 @@ async def _resolve(host: str, flags: int) -> list[Endpoint]:
     name = None if host == _ALL_ADDRESSES else host
     try:
         # With a socket type, uvloop drops the scope of a link-local address.
-        found = await anyio.getaddrinfo(name, 0, flags=socket.AI_PASSIVE | flags)
+        found = await address_info(name, 0, flags=socket.AI_PASSIVE | flags)
     except socket.gaierror:
         if endpoints := _built_in(host):
             return endpoints
         raise
     return sorted(endpoints_of(found))
+
+
+async def address_info(
+    host: str | bytes | None, port: str | int, *, family: int = 0, kind: int = 0, flags: int = 0
+) -> Sequence[Any]:
+    """Return the result of ``getaddrinfo`` for an address to listen on, without the application's threads."""
+    # The standard library has only IDNA 2003, which maps some names to other hosts than anyio does.
+    if has_custom_resolver() or not (host is None or host.isascii()):
+        return await anyio.getaddrinfo(host, port, family=family, type=kind, flags=flags)  # noqa: TID251
+    name = host.encode() if isinstance(host, str) else host
+    look_up = partial(socket.getaddrinfo, name, port, family, kind, 0)
+    # A wildcard needs no name server, and virtual time would not wait for a thread. But gevent would switch greenlets.
+    if name in (None, b"::") and not has_own_executor.get():
+        await anyio.lowlevel.checkpoint()
+        return look_up(flags)
+    return await look_up_apart(partial(look_up, flags))
 
 
 def _built_in(host: str) -> list[Endpoint]:
@@ -171,7 +199,7 @@ def _is_loopback_up() -> bool:
 
 async def _resolves_ipv6_wildcard(family: int) -> bool:
     try:
-        await anyio.getaddrinfo("::", 0, family=family, flags=socket.AI_PASSIVE | socket.AI_ADDRCONFIG)
+        await address_info("::", 0, family=family, flags=socket.AI_PASSIVE | socket.AI_ADDRCONFIG)
     except socket.gaierror:
         return False
     return True
@@ -263,7 +291,7 @@ def _listening(endpoint: Endpoint, port: int, options: BindOptions, dual_stack: 
             raw.bind((endpoint.host, port, 0, endpoint.scope))
         else:
             raw.bind((endpoint.host, port))
-        raw.listen(min(options.backlog, _MAX_BACKLOG))
+        raw.listen(min(options.backlog, MAX_BACKLOG))
     except BaseException:
         raw.close()
         raise

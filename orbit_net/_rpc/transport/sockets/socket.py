@@ -10,15 +10,21 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import anyio
-from anyio.abc import SocketAttribute, SocketListener
+from anyio.abc import SocketAttribute
 from anyio.streams.tls import TLSAttribute
 
-from orbit_net._base.aio.backend import has_custom_resolver, running_loop
-from orbit_net._base.aio.threads import has_own_executor, run_apart, run_lookup
+from orbit_net._base.aio.backend import has_custom_resolver
+from orbit_net._base.aio.threads import look_up_apart
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
-from orbit_net._rpc.transport.sockets.binding import BindOptions, bind, bind_ipv6_wildcard, is_ipv6_wildcard
+from orbit_net._rpc.transport.sockets.binding import (
+    BindOptions,
+    as_listener,
+    bind,
+    bind_ipv6_wildcard,
+    is_ipv6_wildcard,
+)
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._rpc.transport.sockets.loss import LOST
 from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
@@ -188,7 +194,7 @@ def _addresses(found: Sequence[Any]) -> list[TcpAddress]:
 async def _address_info(address: TcpAddress, keep: Callable[[list[TcpAddress]], None]) -> Sequence[Any]:
     if not has_own_lookup(address):
         with suppress(RuntimeError):  # asyncio's executor rejects jobs once the main thread has ended
-            return await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)
+            return await anyio.getaddrinfo(address.host, address.port, type=_socket.SOCK_STREAM)  # noqa: TID251
     host = address.host.encode() if address.host.isascii() else address.host
 
     def ask() -> Sequence[Any]:
@@ -196,10 +202,7 @@ async def _address_info(address: TcpAddress, keep: Callable[[list[TcpAddress]], 
         keep(_addresses(found))
         return found
 
-    if has_own_executor.get():
-        with suppress(RuntimeError):
-            return cast("Sequence[Any]", await running_loop().run_in_executor(None, run_lookup, ask))
-    return await run_apart(ask)
+    return await look_up_apart(ask)
 
 
 def check_reuse_port(address: Address, *, reuse_port: bool) -> None:
@@ -250,17 +253,9 @@ async def open_listeners(
 async def adopt(sockets: Iterable[_socket.socket]) -> list[Listener[SocketStream]]:
     """Wrap listening ``sockets`` in listeners that own them. Raises :class:`ConfigurationError` for other sockets."""
     try:
-        return [await SocketListener.from_socket(_as_accepted_by_anyio(raw)) for raw in sockets]
+        return [await as_listener(raw) for raw in sockets]
     except (OSError, TypeError, ValueError) as error:
         raise ConfigurationError(f"cannot listen on the given sockets: {error}") from error
-
-
-def _as_accepted_by_anyio(raw: _socket.socket) -> _socket.socket | int:
-    """Return the socket, or its descriptor if gevent or a mock has replaced the class that anyio checks for."""
-    expected: object = _socket.socket
-    if isinstance(expected, type) and isinstance(raw, expected):
-        return raw
-    return raw.detach() if hasattr(raw, "detach") else raw
 
 
 def targets_of(address: Address, listeners: Sequence[Listener[SocketStream]]) -> list[str]:

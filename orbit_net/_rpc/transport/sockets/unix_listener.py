@@ -14,9 +14,11 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
+import anyio.lowlevel
 from anyio.abc import Listener, SocketStream
 
 from orbit_net._base.public import set_module
+from orbit_net._rpc.transport.sockets.binding import MAX_BACKLOG, as_listener
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -83,39 +85,48 @@ class UnixListener(Listener[SocketStream]):
 
 async def listen_unix(path: str, *, backlog: int) -> Listener[SocketStream]:
     """Listen on a path or an abstract name. Raises :class:`OSError` (EADDRINUSE) if the path is in use."""
+    await anyio.lowlevel.checkpoint()
     if path.startswith("\0"):
-        return await anyio.create_unix_listener(path, backlog=backlog)
+        return await as_listener(_listening_socket(path, backlog))
     # Without the lock, two servers could both find a stale socket, and the second would remove the first one's new
     # file.
     with _directory_lock(path) as lock:
         with anyio.move_on_after(_TIMEOUT):
             while not lock():  # noqa: ASYNC110 - blocked worker threads could starve the lock's holder
                 await anyio.sleep(_PAUSE)
-        _check(path)
-        return UnixListener(await anyio.create_unix_listener(path, backlog=backlog), path)
+        _remove_stale(path)
+        return UnixListener(await as_listener(_listening_socket(path, backlog)), path)
 
 
 def bind_unix(path: str, *, backlog: int) -> tuple[_socket.socket, SocketFile | None]:
     """Listen like :func:`listen_unix` without an event loop. Return the socket, and its file if it has one."""
+    if path.startswith("\0"):
+        return _listening_socket(path, backlog), None
+    with _directory_lock(path) as lock:
+        deadline = time.monotonic() + _TIMEOUT
+        while not lock() and time.monotonic() < deadline:
+            time.sleep(_PAUSE)
+        _remove_stale(path)
+        return _listening_socket(path, backlog), SocketFile(path)
+
+
+def _listening_socket(path: str, backlog: int) -> _socket.socket:
+    """Bind and listen. anyio's ``create_unix_listener`` would wait for one of the application's threads to bind."""
     raw = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
     try:
-        if path.startswith("\0"):
-            raw.bind(path)
-            raw.listen(backlog)
-            return raw, None
-        with _directory_lock(path) as lock:
-            deadline = time.monotonic() + _TIMEOUT
-            while not lock() and time.monotonic() < deadline:
-                time.sleep(_PAUSE)
-            _check(path)
-            with suppress(FileNotFoundError):
-                os.unlink(path)
-            raw.bind(path)
-            raw.listen(backlog)
-            return raw, SocketFile(path)
+        raw.bind(path)
+        raw.listen(min(backlog, MAX_BACKLOG))
     except BaseException:
         raw.close()
         raise
+    return raw
+
+
+def _remove_stale(path: str) -> None:
+    """Remove a stale socket file. Raises :class:`OSError` if anything else is at the path."""
+    _check(path)
+    with suppress(FileNotFoundError):
+        os.unlink(path)
 
 
 def _check(path: str) -> None:

@@ -7,6 +7,7 @@ from unittest import mock
 import anyio
 import pytest
 
+from orbit_net._rpc.transport.sockets import binding
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib.sockets import bound
 from orbit_net.net import SharedAddress, TcpAddress, parse_address
@@ -20,12 +21,12 @@ pytestmark = pytest.mark.anyio
 @pytest.fixture
 def with_ipv6(monkeypatch):
     """Make the resolver behave as on a network that has both families."""
-    resolve = anyio.getaddrinfo
+    resolve = binding.address_info
 
     async def unfiltered(*args, flags=0, **options):
         return await resolve(*args, flags=flags & ~socket.AI_ADDRCONFIG, **options)
 
-    monkeypatch.setattr(anyio, "getaddrinfo", unfiltered)
+    monkeypatch.setattr(binding, "address_info", unfiltered)
 
 
 @pytest.fixture
@@ -166,6 +167,6 @@ async def test_server_listens_while_a_mock_wraps_the_socket_class():
 
 
 async def test_listening_on_an_ip_address_needs_no_resolver(monkeypatch):
-    monkeypatch.delattr(anyio, "getaddrinfo")
+    monkeypatch.delattr(binding, "address_info")
     async with Server([]) as server:
         assert port_of(await server.listen("127.0.0.1:0"))
