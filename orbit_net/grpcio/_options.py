@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_net.grpcio")
 
-_PING_LIMITS: Final = {"max_without_data": 2, "throttled_interval": 60.0}
+_PING_LIMITS: Final[dict[str, Any]] = {"max_without_data": 2, "throttled_interval": 60.0}
 """grpcio's defaults: after two pings, a connection without data is pinged once a minute."""
 
 

@@ -94,7 +94,8 @@ class Dispatcher:
         message, driver = outgoing.message, self._driver
         if outgoing.node is not None and driver.under_way >= _MAX_IN_FLIGHT:
             return
-        identity, kind = message.transaction_id.id, type(message)
+        identity = message.transaction_id.id
+        kind: object = type(message)
         # The core resends until it gets a response. Skip targets for which an earlier copy is still being retried.
         asked = [key for target in outgoing.targets if not driver.in_flight(key := (identity, kind, target))]
         if asked:

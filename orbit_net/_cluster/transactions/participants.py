@@ -478,7 +478,7 @@ class DurableParticipants(Openable):
         if isinstance(message, Vote) and self._calls.give_turn(message):
             return
         # A query is per transaction, an acknowledgement per transaction and actor.
-        key = (type(message), message.transaction_id, getattr(message, "participant", None))
+        key: tuple[object, ...] = (type(message), message.transaction_id, getattr(message, "participant", None))
         if self._sender is None or node is None or self._driver.under_way >= _MAX_IN_FLIGHT:
             return
         if not self._driver.in_flight(key):

@@ -50,18 +50,18 @@ class GrpclibEvents(BuiltInInterceptor):
 
     async def dispatch_initial_metadata(self, metadata: Metadata) -> Metadata:
         """Dispatch ``RecvInitialMetadata``, and return the metadata as the listeners changed it."""
-        (metadata,) = await self.dispatch.recv_initial_metadata(metadata)
-        return metadata
+        changed: tuple[Metadata] = await self.dispatch.recv_initial_metadata(metadata)
+        return changed[0]
 
     async def dispatch_trailing_metadata(self, metadata: Metadata, outcome: Outcome) -> Metadata:
         """Dispatch ``RecvTrailingMetadata``, and return the metadata as the listeners changed it."""
-        (metadata,) = await self.dispatch.recv_trailing_metadata(
+        changed: tuple[Metadata] = await self.dispatch.recv_trailing_metadata(
             metadata,
             status=outcome.status,
             status_message=outcome.message,
             status_details=self.decode_details(outcome),
         )
-        return metadata
+        return changed[0]
 
     def decode_details(self, outcome: Outcome) -> Any:
         """Return the status details: decoded if the channel has a codec for them (None if that fails), else bytes."""

@@ -53,8 +53,8 @@ class ServerEvents(BuiltInInterceptor):
 
     async def dispatch_initial_metadata(self, metadata: MetadataLike | None) -> MetadataLike | None:
         """Dispatch ``SendInitialMetadata``, and return the metadata to send."""
-        (metadata,) = await self.dispatch.send_initial_metadata(MultiDict(metadata or ()))
-        return metadata
+        changed: tuple[MetadataLike] = await self.dispatch.send_initial_metadata(MultiDict(metadata or ()))
+        return changed[0]
 
     async def dispatch_trailing_metadata(
         self, metadata: MetadataLike | None, status: Status, message: str | None, details: Any

@@ -28,7 +28,11 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._rpc.transport.sockets.socket import tune
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from anyio.abc import ByteStream
+
+    _SocketState = Callable[[], tuple[socket.socket, int, int]]
 
 if sys.platform == "linux":
     from fcntl import ioctl
@@ -68,7 +72,7 @@ class Delivery:
     )
 
     def __init__(self, transport: ByteStream) -> None:
-        self._socket_state = getattr(transport, "_socket_state", None)
+        self._socket_state: _SocketState | None = getattr(transport, "_socket_state", None)
         self.raw: socket.socket | None = None if self._socket_state is None else self._socket_state()[0]
         self.delivered = self.backlog = self._in_flight = self._user_timeout = 0
         self.moved_at = -inf

@@ -215,8 +215,8 @@ async def test_grpc_messages_are_delivered_despite_http_status_500(number):
             got += [message async for message in stub.count(b"x")]
         else:
             with pytest.raises(RpcError) as raised:
-                async for message in stub.count(b"x"):
-                    got.append(message)
+                async for reply in stub.count(b"x"):
+                    got.append(reply)
             assert raised.value.status is Status.PERMISSION_DENIED
         assert got == [b"a", b"b"]
 

@@ -58,7 +58,7 @@ async def test_raft_message_with_the_maximum_term_from_an_outsider_is_denied(sec
         stub, refused = scene.stub, scene.refused
         with few_calls(500_000):
             assert await scene.call(stub.append_entries, heartbeat(name, HIGHEST)) is Status.PERMISSION_DENIED
-            for message in (
+            for forged in (
                 PeerMessageProto(append_request=heartbeat(name, HIGHEST)),
                 PeerMessageProto(vote_request=VoteRequestProto(term=HIGHEST, candidate_id=name, last_log_index=9)),
                 PeerMessageProto(vote_response=VoteResponseProto(term=HIGHEST, voter_id=name)),
@@ -67,7 +67,7 @@ async def test_raft_message_with_the_maximum_term_from_an_outsider_is_denied(sec
                 ),
                 PeerMessageProto(timeout_now=TimeoutNowProto(term=HIGHEST, leader_id=name)),
             ):
-                assert await scene.exchange(message) is Status.PERMISSION_DENIED, message
+                assert await scene.exchange(forged) is Status.PERMISSION_DENIED, forged
         assert scene.refused == refused + 6
 
 
