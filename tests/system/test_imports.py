@@ -5,6 +5,7 @@ import pkgutil
 import re
 import subprocess
 import sys
+from functools import cache
 
 import pytest
 
@@ -74,6 +75,18 @@ def loaded_by(program):
     return set(done.stdout.rpartition("loaded:")[2].split())
 
 
+@cache
+def loaded_by_dependencies():
+    """Return the modules that the required parts of the dependencies load, which differ between their versions."""
+    return loaded_by("import anyio, grpclib.const, grpclib.exceptions, h2.errors, h2.settings, hpack, multidict")
+
+
+def optional_among(modules, names):
+    """Like :func:`among`, but without the standard modules that a dependency loads anyway."""
+    unavoidable = {module for module in loaded_by_dependencies() if module.partition(".")[0] in sys.stdlib_module_names}
+    return among(modules - unavoidable, names)
+
+
 def among(modules, names):
     """Return which of ``modules`` are one of ``names``, or within one."""
     return sorted(module for module in modules if any(f"{module}.".startswith(f"{name}.") for name in names))
@@ -93,15 +106,15 @@ def among(modules, names):
 def test_plain_client_or_server_imports_no_optional_modules(program, others):
     loaded = loaded_by(program)
     assert "orbit_net" in loaded
-    assert among(loaded, [*FEW, *others]) == []
+    assert optional_among(loaded, [*FEW, *others]) == []
 
 
 @pytest.mark.slow
 def test_grpcio_client_imports_no_server_and_aio_only_on_access():
     program = "from orbit_net import grpcio; grpcio.install(); import grpc; grpc.insecure_channel('localhost:1')"
     unused = ["orbit_net._rpc.server", *(name for name in FEW if name != "orbit_net._rpc.sync")]
-    assert among(loaded_by(program), [*unused, "orbit_net.grpcio.aio"]) == []
-    assert among(loaded_by(f"{program}; grpc.aio.Channel"), unused) == []
+    assert optional_among(loaded_by(program), [*unused, "orbit_net.grpcio.aio"]) == []
+    assert optional_among(loaded_by(f"{program}; grpc.aio.Channel"), unused) == []
     assert among(loaded_by(f"{program}; grpc._server, grpc.experimental.aio.server"), ["orbit_net._rpc.server"])
 
 

@@ -70,12 +70,17 @@ def _attributes(made: object) -> set[str]:
     return {name for name in dir(made) if not name.startswith("__")} - ALIASES
 
 
+def _clashing(*names: str) -> set[str]:
+    """Return the names that a generated one could equal. Python adds others on demand, as ``__annotate_func__``."""
+    return {name for name in names if not name.startswith("__")}
+
+
 def test_reserved_names_cover_all_stub_service_and_message_attributes() -> None:
     assert {"having", "channel", "_options", "_unary_unary"} <= METHODS
-    assert (set(dir(Stub)) | set(dir(Service)) | set(vars(Stub(Channel("h:1"))))) - METHODS == ALIASES
+    assert _clashing(*dir(Stub), *dir(Service), *vars(Stub(Channel("h:1")))) - METHODS == ALIASES
     assert {"parse", "load", "dump", "to_dict", "is_set", "_unknown_fields", "_betterproto"} < FIELDS
-    assert set(dir(betterproto2.Message)) <= FIELDS
-    assert all(name.startswith(("__", "_orbit_net_")) for name in set(dir(Message)) - FIELDS)
+    assert _clashing(*dir(betterproto2.Message)) <= FIELDS
+    assert all(name.startswith("_orbit_net_") for name in _clashing(*dir(Message)) - FIELDS)
 
 
 def test_rpc_names_never_shadow_attributes_of_stub_or_service() -> None:
