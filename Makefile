@@ -28,7 +28,7 @@ gen: .venv/ready ## regenerate the code from the protos
 	$(PURE)/python scripts/gen.py
 
 test: $(if $(TESTS),.venv-full/installed,.venv/installed) ## run the quick tests, or with TESTS=path all tests there
-	$(if $(TESTS),$(BIN)/pytest -q $(TESTS),$(PURE)/pytest -q -n 2 --dist worksteal --tier=quick --list-quick=.venv/quick-cases)
+	$(if $(TESTS),$(BIN)/pytest -q $(TESTS),$(PURE)/python scripts/quick_tests.py $(QUICK))
 
 lint: .venv-full/installed ## check style and import layers
 	$(BIN)/ruff check .

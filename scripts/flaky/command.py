@@ -16,7 +16,7 @@ from xml.etree import ElementTree
 from flaky.conditions import Load, Stops
 
 MAIN = ("--dist", "worksteal", "--ignore=tests/interop", "-m", "not stress", "-q", "--no-header")
-"""Both tiers on the main interpreter, without interop and stress tests."""
+"""All tiers on the main interpreter, without interop and stress tests."""
 SHOWN = 30
 """Failed tests that are named; where more fail, it is one reason."""
 

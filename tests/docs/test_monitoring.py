@@ -52,7 +52,7 @@ def recipe(title):
 
 def monitored(*arguments, needs=(), path=(), **env):
     if not all(map(find_spec, needs)):
-        pytest.skip(f"needs {needs}: run make slow")
+        pytest.skip(f"needs {needs}: run make release-tier")
     env |= {"PATH": os.environ["PATH"], "PYTHONPATH": os.pathsep.join(map(str, [ROOT / "tests", *path]))}
     command = ["sh", ROOT / "scripts/loopback_only.sh", sys.executable, "-m", "support.monitored", *arguments]
     done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
@@ -89,6 +89,7 @@ def test_sentry_receives_a_handlers_exception_without_the_request():
     assert "SECRET" not in sent
 
 
+@pytest.mark.release
 def test_datadog_receives_the_spans(tmp_path):
     tools = ROOT / ".tools/datadog"
     if not (tools / "installed").exists():

@@ -17,7 +17,7 @@ from support.transfers import MB, PIECE, feed, stream_down, unary_down
 pytestmark = pytest.mark.anyio
 
 
-@pytest.fixture(scope="module", params=["grpcio", "grpc-go"])
+@pytest.fixture(scope="module", params=["grpcio", pytest.param("grpc-go", marks=pytest.mark.release)])
 def address(request):
     if request.param == "grpc-go":
         with subprocess.Popen([go_program("bulk")], stdout=subprocess.PIPE, text=True) as process:

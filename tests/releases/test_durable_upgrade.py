@@ -127,7 +127,7 @@ class Ledger:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("old", COMMITS)
+@pytest.mark.parametrize("old", [*list(COMMITS)[:-1], pytest.param(PREVIOUS, marks=pytest.mark.gate)])
 async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path, old):
     release = check_out(COMMITS[old], tmp_path / old)
     shutil.copy(upgrade_app.__file__, tmp_path)

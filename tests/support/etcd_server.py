@@ -23,7 +23,7 @@ needs_etcd = pytest.mark.skipif(
 )
 
 
-@pytest.fixture(params=["installed", "3.6"])
+@pytest.fixture(params=["installed", pytest.param("3.6", marks=pytest.mark.release)])
 def every_etcd(request, monkeypatch):
     """Run a test with the installed etcd, and with that of ``tests/etcd_go``."""
     if request.param == "3.6":

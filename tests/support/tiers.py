@@ -1,19 +1,30 @@
-"""A pytest plugin that splits the suite into two tiers: ``--tier=quick`` and ``--tier=slow``.
+"""A pytest plugin that splits the suite into three tiers: ``--tier=quick``, ``--tier=slow`` and ``--tier=release``.
 
-Each case is in exactly one tier; without the option all cases run. The slow tier has:
+Each case is in exactly one tier; without the option all cases run. ``make test`` runs the quick tier, the gate adds the
+slow tier, and the release check the rest. The costs are those of ``support.durations``. A test without one counts as
+cheap, so a new test runs in the gate.
 
-- the tests marked ``slow`` or ``stress``, and the folders in :data:`SLOW_FOLDERS`;
+The quick tier leaves out:
+
+- the tests marked ``slow``, ``stress``, ``timed`` or ``release``, and the folders in :data:`SLOW_FOLDERS`;
 - of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
 - of a test with many combinations of parameters, all but a sample in which each value occurs;
 - of an async test, all cases but one, except in those two lists and if it depends on the interpreter. Such cases are
-  expensive: most start a server or a cluster.
+  expensive: most start a server or a cluster;
+- the tests above ``QUICK_LIMIT``, except in :data:`NETWORK_LAYER`. Each file keeps its cheapest test.
 
-``--tier=windows`` is the quick tier plus the tests marked ``windows``. ``--one-loop`` spares the tests marked
-``slow(all_loops=True)``.
+Of the other cases, the release tier has:
 
-The loop and the sample follow from the test's name and ``TEST_ORBIT_NET_SEED``.
+- the tests marked ``stress``, ``timed`` or ``release``;
+- the tests above ``RELEASE_LIMIT``, and all cases but one of those above ``GATE_LIMIT``. A case in :data:`GATE`, or
+  marked ``gate``, stays in the slow tier whatever it costs.
 
-The quick tier runs without compiled packages and the slow tier with them, so the unmarked cases of a module must not
+``--any-cost`` ignores the costs, which gives a larger quick tier for other interpreters and systems. ``--tier=windows``
+is that plus the tests marked ``windows``. ``--one-loop`` spares the tests marked ``slow(all_loops=True)``.
+
+The loop and the samples follow from the test's name and ``TEST_ORBIT_NET_SEED``.
+
+The quick tier runs without compiled packages and the others with them, so the unmarked cases of a module must not
 depend on what is installed. ``make slow`` checks this by comparing the files that ``--list-quick`` writes.
 """
 
@@ -27,27 +38,74 @@ from pathlib import Path
 
 import pytest
 
+from support import durations
 from support.seeding import SEED
 
 TESTS = Path(__file__).parents[1]
 SLOW_FOLDERS = ("interop/", "system/chaos/")
 """Folders that the quick tier does not even import."""
-SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress)\b", re.MULTILINE)
+SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress|timed|release)\b", re.MULTILINE)
 """Nor does it import a file that is marked as a whole."""
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
 NETWORK_LAYER = (
     "cluster/actors/routing/test_connection_service.py",
     "cluster/raft/test_grpc_transport.py",
+    "cluster/raft/test_peer",
+    "cluster/raft/test_snapshot_intake.py",
+    "cluster/transactions/test_exchange_stream.py",
     "cluster/transactions/test_grpc_transport.py",
     "cluster/transactions/test_orbit_docs_examples.py",
     "cluster/transactions/test_service.py",
+    "cluster/transactions/test_shortcuts.py",
     "compiler/test_services.py",
+    "rpc/client/test_breaker.py",
     "rpc/client/test_pool",
     "rpc/client/test_transports.py",
     "rpc/services/health/",
 )
 """Path prefixes of the core: streaming, health, the transaction and Raft transports, the pool and generated code."""
+GATE = (
+    *NETWORK_LAYER,
+    # The other tests of the four transports and the pool.
+    "cluster/actors/links/",
+    "cluster/actors/routing/test_departures.py",
+    "cluster/actors/test_fuzz.py",
+    "cluster/node/test_silence.py",
+    "cluster/orbit_rs/",
+    "cluster/raft/",
+    "cluster/test_transport_cost.py",
+    "cluster/transactions/",
+    "interop/test_tonic",
+    "rpc/client/load_balancing/test_health_checks.py",
+    "rpc/client/test_attempt_timeouts.py",
+    "rpc/client/test_default_keepalive.py",
+    "rpc/client/test_outage_recovery.py",
+    "rpc/client/test_transport_config.py",
+    "rpc/interceptors/test_pool_and_cluster_clients.py",
+    "rpc/server/test_drain.py",
+    # The README, and the names, generated code and stored data of every release.
+    "docs/test_readme.py",
+    "releases/test_actor_records.py",
+    "releases/test_api.py",
+    "releases/test_generated_code.py",
+    "releases/test_moved_modules.py",
+    "releases/test_stored_",
+    "releases/test_unreleased.py",
+    # Rules for the whole source and manual, which any change can break.
+    "base/test_log_filter.py",
+    "base/test_strict_json.py",
+    "base/test_tricks.py",
+    "docs/test_examples.py",
+    "docs/test_pages.py",
+    "docs/test_tables.py",
+    "system/test_imports.py",
+    "system/test_layout.py",
+    # A host that forks from C.
+    "system/frameworks/test_uwsgi.py",
+)
+"""Path prefixes of the tests that the gate runs whole."""
+RELEASE_MARKS = frozenset({"stress", "timed", "release"})
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
 INTERPRETER = re.compile(r"/sync/|/test_(host_loop|letting_go|macos|reference_cycles|threads|windows)\.py")
@@ -56,14 +114,16 @@ LOOP = "anyio_backend"
 
 
 def pytest_addoption(parser):
-    parser.addoption("--tier", choices=["quick", "slow", "windows"], help="run one tier (default: all cases)")
+    parser.addoption("--tier", choices=["quick", "slow", "release", "windows"], help="run one tier (default: all)")
+    parser.addoption("--any-cost", action="store_true", help="with --tier: move no test because of its duration")
+    parser.addoption("--shard", metavar="I/N", help="collect only the I-th of every N test files, from 1")
     parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
     parser.addoption("--one-loop", default="", metavar="REGEX", help="run matching cases marked slow on one loop each")
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
 def pytest_configure():
-    for prefix in ALL_LOOPS + NETWORK_LAYER:
+    for prefix in ALL_LOOPS + GATE:
         if not any(TESTS.glob(f"{prefix}*")):
             raise pytest.UsageError(f"{__file__} lists {prefix}, which does not exist")
 
@@ -74,7 +134,17 @@ def pytest_ignore_collect(collection_path, config):
         return True
     if tier == "quick" and collection_path.match("test_*.py") and SLOW_FILE.search(collection_path.read_bytes()):
         return True
+    if (shard := config.getoption("shard")) and collection_path.match("test_*.py"):
+        number, count = map(int, shard.split("/"))
+        return True if _file_numbers(config.rootpath)[collection_path] % count != number - 1 else None
     return None
+
+
+@cache
+def _file_numbers(root):
+    """Number the test files in order of size, so that dealing them out gives shards of a similar duration."""
+    files = sorted((root / "tests").rglob("test_*.py"), key=lambda path: (path.stat().st_size, path))
+    return {path: number for number, path in enumerate(files)}
 
 
 @pytest.hookimpl(wrapper=True)
@@ -95,25 +165,60 @@ def _select_tier(config, items):
     tier = config.getoption("tier")
     if tier is None:
         return
-    quick, selected, deselected = quick_cases(items), [], []
+    costs = {} if tier == "windows" or config.getoption("any_cost") else durations.read(config.rootpath)
+    quick = _quick_cases(items, costs)
     listing = config.getoption("list_quick")
     if listing and getattr(config, "workerinput", {}).get("workerid", "gw0") == "gw0":  # all xdist workers agree
         listing.write_text("".join(sorted(f"{item.nodeid}\n" for item in quick)), "utf-8")
-    for item in items:
-        is_added = tier == "windows" and item.get_closest_marker("windows")
-        (selected if is_added or (item in quick) == (tier != "slow") else deselected).append(item)
-    config.hook.pytest_deselected(items=deselected)
-    items[:] = selected
+    if tier == "quick":
+        selected = quick
+    elif tier == "windows":
+        selected = quick | {item for item in items if item.get_closest_marker("windows")}
+    else:
+        slow = _slow_cases(items, quick, costs)
+        selected = slow if tier == "slow" else set(items) - quick - slow
+    config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+    items[:] = [item for item in items if item in selected]
 
 
-def quick_cases(items):
+def _quick_cases(items, costs):
     """Return the set of the items that belong to the quick tier."""
+    excluded = RELEASE_MARKS | {"slow"}
+    tests = _by_test(item for item in items if not _marks(item) & excluded and not _is_in(item.path, SLOW_FOLDERS))
+    cheapest = {}
+    for name in sorted(tests, key=lambda name: costs.get(name, 0)):
+        cheapest.setdefault(tests[name][0].path, name)
+    quick = set()
+    for name, cases in tests.items():
+        path = cases[0].path
+        if costs.get(name, 0) <= durations.QUICK_LIMIT or cheapest[path] == name or _is_in(path, NETWORK_LAYER):
+            quick.update(islice(_sample(cases), _limit(cases[0])))
+    return quick
+
+
+def _slow_cases(items, quick, costs):
+    """Return the set of the items that belong to the slow tier."""
+    slow = set()
+    for name, cases in _by_test(item for item in items if not _marks(item) & RELEASE_MARKS).items():
+        cost = costs.get(name, 0)
+        if cost <= durations.GATE_LIMIT or _is_in(cases[0].path, GATE):
+            slow.update(cases)
+        elif marked := [case for case in cases if "gate" in _marks(case)]:
+            slow.update(marked)
+        elif cost <= durations.RELEASE_LIMIT and quick.isdisjoint(cases):
+            slow.add(min(cases, key=lambda case: _shuffled(case.name)))
+    return slow - quick
+
+
+def _by_test(items):
     tests = defaultdict(list)
     for item in items:
-        marked = item.get_closest_marker("slow") or item.get_closest_marker("stress")
-        if not marked and not _is_in(item.path, SLOW_FOLDERS):
-            tests[item.nodeid.partition("[")[0]].append(item)
-    return {item for cases in tests.values() for item in islice(_sample(cases), _limit(cases[0]))}
+        tests[item.nodeid.partition("[")[0]].append(item)
+    return tests
+
+
+def _marks(item):
+    return {marker.name for marker in item.iter_markers()}
 
 
 def _limit(case):

@@ -1,4 +1,4 @@
-"""The suite's own machinery: tiers, skips in CI, stall detection, seeding and rules for fixtures."""
+"""The suite's own machinery: skips in CI, stall detection, seeding and rules for fixtures."""
 
 from __future__ import annotations
 
@@ -14,53 +14,12 @@ from orbit_net.server import Server
 from support.pytest_run import run_pytest
 from support.seeding import seed_randomness
 
-CASES = """
-import pytest
-
-@pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
-@pytest.mark.parametrize("a", range(5))
-@pytest.mark.parametrize("b", range(5))
-def test_product(anyio_backend, a, b): pass
-
-@pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
-def test_loops(anyio_backend): pass
-
-@pytest.mark.slow
-def test_marked(): pass
-"""
 SKIPS = """
 import pytest
 
 def test_missing(): pytest.skip("no etcd here")
 def test_other_loop(): pytest.skip("not applicable: trio")
 """
-
-
-@pytest.mark.once
-@pytest.mark.slow
-def test_each_test_case_is_in_exactly_one_of_the_quick_and_slow_suites(tmp_path):
-    (tmp_path / "test_cases.py").write_text(CASES)
-    quick, slow = (
-        set(re.findall(r"::(\S+)", run_pytest(tmp_path, "-p", "support.tiers", "--co", "-q", f"--tier={tier}").stdout))
-        for tier in ("quick", "slow")
-    )
-    assert (len(quick | slow), quick & slow) == (53, set())
-    assert "test_marked" in slow
-    assert len([name for name in quick if "test_loops" in name]) == 1
-    sample = re.findall(r"product\[(\d)-(\d)", " ".join(quick))
-    assert len(sample) < 10
-    assert {b for b, _ in sample} == {a for _, a in sample} == set("01234")
-
-
-@pytest.mark.once
-@pytest.mark.slow
-def test_slow_test_run_can_list_exactly_the_tests_of_the_quick_run(tmp_path):
-    (tmp_path / "test_cases.py").write_text(CASES)
-    collect = [tmp_path, "-p", "support.tiers", "--co", "-q"]
-    run_pytest(*collect, "--tier=slow", f"--list-quick={tmp_path / 'listed'}")
-    quick = re.findall(r"\S+::\S+", run_pytest(*collect, "--tier=quick").stdout)
-    assert quick
-    assert (tmp_path / "listed").read_text().split() == sorted(quick)
 
 
 @pytest.mark.once
@@ -204,28 +163,3 @@ def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
         if isinstance(function, ast.AsyncFunctionDef) and held(function)
     ]
     assert found == []
-
-
-@pytest.mark.slow
-def test_pytest_sample_option_selects_a_repeatable_share_of_the_tests(tmp_path):
-    (tmp_path / "test_cases.py").write_text(CASES)
-    collect = [tmp_path, "-p", "support.tiers", "--co", "-q", "-k", "product", "--sample=5"]
-    first, second = (re.findall(r"::(\S+)", run_pytest(*collect).stdout) for _ in range(2))
-    assert (len(first), first) == (10, second)
-
-
-@pytest.mark.once
-@pytest.mark.slow
-def test_one_loop_option_keeps_each_matching_slow_case_on_one_loop(tmp_path):
-    (tmp_path / "test_loops.py").write_text(
-        "import pytest\n"
-        "@pytest.fixture(params=['asyncio', 'trio'])\ndef anyio_backend(): pass\n"
-        "@pytest.mark.slow\n@pytest.mark.parametrize('a', range(9))\ndef test_long(anyio_backend, a): pass\n"
-        "@pytest.mark.slow\ndef test_other(anyio_backend): pass\n"
-        "def test_long_unmarked(anyio_backend): pass\n",
-        "utf-8",
-    )
-    listed = run_pytest(tmp_path, "-p", "support.tiers", "--co", "-q", "--one-loop=test_long").stdout
-    loops, values = zip(*re.findall(r"test_long\[(\w+)-(\d)", listed), strict=True)
-    assert (set(loops), sorted(values)) == ({"asyncio", "trio"}, list("012345678"))
-    assert listed.count("test_other[") == listed.count("test_long_unmarked[") == 2

@@ -6,7 +6,7 @@ import pytest
 from support.go_programs import go_program
 from support.keyspace_members import members
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.anyio, pytest.mark.release, pytest.mark.timeout(900)]
 
 
 async def test_go_client_stm_mutex_and_election_lose_no_update():
