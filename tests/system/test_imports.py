@@ -3,13 +3,12 @@
 import importlib
 import pkgutil
 import re
-import subprocess
 import sys
-from functools import cache
 
 import pytest
 
 import orbit_net
+from support.imports import loaded_by, loaded_by_dependencies
 
 pytestmark = pytest.mark.once
 
@@ -66,19 +65,6 @@ async def main():
 
 anyio.run(main)
 """
-
-
-def loaded_by(program):
-    """Return the modules that a program has loaded at its end."""
-    program += "\nimport sys; print('loaded:', *sys.modules)"
-    done = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
-    return set(done.stdout.rpartition("loaded:")[2].split())
-
-
-@cache
-def loaded_by_dependencies():
-    """Return the modules that the required parts of the dependencies load, which differ between their versions."""
-    return loaded_by("import anyio, grpclib.const, grpclib.exceptions, h2.errors, h2.settings, hpack, multidict")
 
 
 def optional_among(modules, names):

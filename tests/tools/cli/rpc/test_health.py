@@ -11,6 +11,7 @@ from orbit_net._tools.cli.rpc import health
 from orbit_net.cli import main
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.testing import virtual_time
+from support.imports import loaded_by_dependencies
 from support.settle import stand_still
 from support.timeouts import HANG
 
@@ -106,4 +107,4 @@ def test_health_command_imports_no_heavy_modules(target):
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     loaded = done.stdout.rpartition("loaded:")[2].split()
     assert [name for name in loaded if name.partition(".")[0] in HEAVY or name in HEAVY] == []
-    assert len(loaded) < 380
+    assert len(set(loaded) - loaded_by_dependencies()) < 260
