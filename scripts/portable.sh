@@ -1,12 +1,13 @@
 #!/bin/sh
 # Run the README's commands on a machine that is unlike a developer's in every way at once.
-# Usage: portable.sh VERSION WHEELS [COMMAND]   a version of Python, and a folder with the wheels of constraints.txt
+# Usage: portable.sh VERSION WHEELS [OPTION]   a version of Python, a folder with the wheels of constraints.txt, and an
+# option for the quick tests
 # Exit status 69: that machine cannot be built here.
 set -eu
 
 version=$1
 wheels=$2
-command=${3:-'make gen && make test && make demo && .venv/bin/python docs/examples/transports.py trio'}
+command="make gen && make test ${3:+QUICK=$3} && make demo && .venv/bin/python docs/examples/transports.py trio"
 
 if [ "$(id -u)" != 0 ] || ! command -v micromamba >/dev/null || ! busybox true || ! unshare --mount --net true; then
     exit 69

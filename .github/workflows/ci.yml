@@ -6,7 +6,7 @@ on:
   pull_request:
   workflow_dispatch:
   schedule:
-    - cron: "17 3 * * 1"
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
@@ -44,10 +44,10 @@ jobs:
       - run: make gen record && git diff --exit-code
       - run: make lint types docs
 
-  full:
+  gate:
     if: github.event_name != 'pull_request'
     runs-on: ubuntu-latest
-    timeout-minutes: 240
+    timeout-minutes: 60
     container:
       image: python:3.11-bookworm # .ci/run needs root on Debian
       options: --init --privileged # for network namespaces
@@ -66,5 +66,31 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
       - run: bash .ci/run
-      - if: github.event_name == 'schedule'
-        run: make wallets mutants grpcio-pure connect-conformance python-pypy python-3.14t
+
+  release-check:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [tests, cluster, load, protocols, adapters, pythons, systems]
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    container:
+      image: python:3.11-bookworm # .ci/install needs root on Debian
+      options: --init --privileged # for network namespaces
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the upgrade tests run earlier releases
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache-dependency-path: tests/etcd_go/go.sum
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD"
+      - run: bash .ci/install
+      - run: make release-check PARTS=${{ matrix.part }} FULL=1

@@ -4,10 +4,9 @@
 JOBS ?= 3
 PARALLEL = -q -n $(JOBS) --dist worksteal
 SEED ?= 1
-# Keeps the output of parallel targets apart, where make supports it.
-SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
+NEWEST_PYTHON := 3.15
 
-# SHORT=1 selects the shorter runs of CI: $(call pick,SHORT,FULL).
+# SHORT=1 selects the shorter runs of the gate and the release check: $(call pick,SHORT,FULL).
 pick = $(if $(SHORT),$(1),$(2))
 # Runs third-party code in a network namespace that has only loopback. LOGNAME gives pytest a temporary folder of
 # its own there, since it could not clean up the files that other users own in the usual one.
@@ -25,64 +24,82 @@ THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rp
 	rpc/server/test_blocking_handlers.py rpc/sync/test_calls.py rpc/sync/test_loop_threads.py)
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
+KILLS := tests/cluster/raft tests/cluster/transactions
 CHANGES := tests/releases/test_changes.py
-# Collecting only the files with stress tests spares each worker the import of the whole suite.
-FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(CHANGES)), \
-	$(sort $(shell grep -rl --include='test_*.py' 'mark\.stress' tests)))
+# Collecting only the files with a mark spares each worker the import of the whole suite.
+marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
+FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(KILLS) $(CHANGES)),$(call marked,stress))
 # What a program prints on an older release changes only if the program is edited.
 RECENT_CHANGES := -k 'not 0.3.0 and not 0.4.0 and not 0.5.0'
+# The tests of threads, signals and cancellation, which a new Python or anyio breaks first.
+CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio cluster/state/test_closing.py) \
+	$(addprefix tests/rpc/server/test_,cancellation.py cancelled_work.py default_signals.py fork.py signals.py stop_signals.py) \
+	$(addprefix tests/rpc/sync/test_,exit.py fork_without_hooks.py interruptions.py) \
+	$(addprefix tests/rpc/client/test_,call_credentials.py cancellation.py)
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
-LONGEST := tests/cluster/|test_default_keepalive
 WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
 	tests/cluster/wal/test_files.py \
 	$(addprefix tests/rpc/transport/,sockets/test_socket_stream.py sockets/test_loss.py security/test_tls.py) \
 	-k 'not (600 and trio or every_module)'
 
-.PHONY: test-all portable slow upgrade floods costs mutants wallets silence threads eager pure interop grpcio-pure grpcio grpclib \
-	grpcio-suite conformance connect-conformance web-clients manual-layout web-channel windows
+.PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills floods costs timed mutants wallets \
+	silence demo-etcd threads eager pure interop grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
+	web-clients manual-layout web-channel windows
 
-## Longer checks (SHORT=1 shortens them as in CI):
+## Longer checks (SHORT=1 shortens them, as the gate and the release check do):
 
-# Two targets run at a time, because each leaves a core idle now and then. Shared files are installed beforehand.
-# silence mostly waits, so it runs as a third.
-# The last targets run alone: they measure CPU time, or hold leases in real time.
-test-all: .venv/installed .venv-full/group-integrations .venv-sdks/installed .tools/datadog/installed node-tools go-programs ## run all of this section, and print each target's time
-	@sh scripts/find_python.sh 3.12 > /dev/null || true # grpclib and python-3.12 must not both install it
-	$(MAKE) -j3 $(SYNC) $(call timed,conformance sim-tx silence)
-	$(MAKE) -j2 $(SYNC) $(call timed,slow upgrade floods interop grpcio grpclib portable python-3.12 python-3.14 python-3.15 \
-		python-pypy sim-raft sim-actors pure eager $(call pick,threads,mutants python-3.13 python-3.14t web-clients))
-	$(MAKE) -j2 $(SYNC) $(call timed,windows web-channel grpcio-pure)
-	$(MAKE) $(call timed,costs connect-conformance wallets $(call pick,manual-layout,demo))
-	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) $(call timed,demo) DIRECTORY=etcd; else $(call without,etcd); fi
+release-check: .venv/ready ## run the checks that the gate leaves out, as root after .ci/install: PARTS="name…" FULL=1
+	CI=true $(PURE)/python scripts/checks.py release $(PARTS) $(if $(FULL),--full)
 
-timed = --no-print-directory $(addprefix timed-,$(1))
-# test-all has built what -o names. Two targets must not build it again at the same time.
-timed-%:
-	@started=$$(date +%s); $(MAKE) -o dist/wheel -o node-tools -o go-programs $*; status=$$?; \
-	echo "== make $*: $$(($$(date +%s) - started)) s"; exit $$status
+GENERATED := orbit_net/proto $(wildcard docs/examples/*/generated) tests/support/everything
+generated: ## after make gen, check that the generated code is committed
+	@[ -z "$$(git status --porcelain -- $(GENERATED))" ] || { \
+		git status --short -- $(GENERATED); git --no-pager diff -- $(GENERATED); \
+		echo "generated code is out of date: run 'make gen' and commit the result"; exit 1; }
+
+in_fresh_copy = sh scripts/readme.sh $(1); status=$$?; \
+	if [ $$status = 69 ]; then $(call without,that version of Python); else exit $$status; fi
+
+readme-%: ## run the README's commands in a fresh copy, as an ordinary user, on Python 3.11, 3.12, 3.13, 3.14 or 3.15
+	@$(call in_fresh_copy,$* 'make gen && make test && make demo')
+
+readme-newest: .venv/ready ## run make gen test, and the tests of concurrency, on the newest Python with the newest dependencies
+	@$(call in_fresh_copy,--newest $(NEWEST_PYTHON) \
+		'make gen && make test; quick=$$?; .venv/bin/pytest $(PARALLEL) --tier=slow $(CONCURRENCY) && exit $$quick')
 
 portable: .tools/wheels/ready ## run the README's commands without root, IPv6, /proc, GNU tools and more; needs root: ON=3.13
-	@sh scripts/portable.sh $(or $(ON),3.13) .tools/wheels; status=$$?; \
+	@sh scripts/portable.sh $(or $(ON),3.13) .tools/wheels $(QUICK); status=$$?; \
 	if [ $$status = 69 ]; then $(call without,root with BusyBox and micromamba); else exit $$status; fi
 
-slow: .venv/installed .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the slow tier, without interop and stress tests
+slow: .venv/installed .venv-full/group-integrations node-tools tonic-peer ## run the slow tier
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=slow --list-quick=.venv-full/quick-cases \
-		--ignore=tests/interop -m 'not stress' --durations=40 $(call pick,--one-loop='$(LONGEST)')
-	@# Each case runs exactly once only if both environments agree on the quick tier. The list of make test may be stale.
-	@cmp -s .venv/quick-cases .venv-full/quick-cases || \
-		$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
+		--ignore=$(ADAPTER) --durations=20
+	@# Each case runs exactly once only if both environments agree on the quick tier.
+	$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
 	diff .venv/quick-cases .venv-full/quick-cases
 
-upgrade: .venv-full/installed ## run the previous release's examples and public tests, and a program for each change: TESTS=path FROM=0.4.0
-	$(if $(TESTS),,$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES) $(call pick,$(RECENT_CHANGES)))
+release-tier: .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the release tier, without interop, stress and timed tests
+	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=release --ignore=tests/interop \
+		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop=tests/cluster/)
+
+upgrade: .venv-full/installed ## run the previous release's examples and public tests: TESTS=path FROM=0.4.0
 	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) $(TESTS)
+
+changes: .venv-full/installed ## run the program for each entry under "Changed", now and on the release before it
+	$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES) $(call pick,$(RECENT_CHANGES))
+
+kills: .venv-full/installed ## run the stress tests of Raft and transactions: killed processes and reference cycles
+	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(KILLS) $(call pick,-k 'not trio')
 
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(FLOODS) $(call pick,-k 'not trio')
 
 costs: .venv-full/installed ## check the CPU time and memory that hostile input costs
 	$(BIN)/pytest -q -m stress $(COSTS) $(call pick,-k 'not long_crowd and not (crowd_without and rows)')
+
+timed: .venv-full/installed ## run the other tests that have a bound on CPU time or real time
+	$(BIN)/pytest -q -m timed $(call marked,timed)
 
 mutants: .venv-full/installed ## check that the simulations and crash tests find each injected bug
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(MUTANTS)
@@ -102,14 +119,19 @@ silence: .venv-full/installed ## check the recovery from faults that close no co
 	$(BIN)/python scripts/chaos --seed $(SEED) --jobs 2 $(addprefix --fault ,$(FAULTS)) \
 		$(call pick,--loop asyncio silence-keyspace-short silence-etcd-short,silence-keyspace silence-etcd)
 
+demo-etcd: .venv/installed ## run make demo with etcd as the directory
+	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
+
 # Plain assertions save a tenth of the time; the main interpreter explains a failure better.
 python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path
 	@python=$$(sh scripts/find_python.sh $*) || { $(call without,Python $*); exit; }; set -ex; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
-	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick $(SAMPLE_$*)); \
+	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick --any-cost $(SAMPLE_$*)); \
 	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py)
 SAMPLE_3.12 := --sample=2
+SAMPLE_3.13 := --sample=4
 SAMPLE_3.14 := --sample=4
+SAMPLE_3.14t := --sample=5
 SAMPLE_3.15 := --sample=5
 SAMPLE_pypy := --sample=12
 
@@ -121,14 +143,12 @@ eager: .venv/ready ## run the quick tests on asyncio under its eager task factor
 	"$$python" -m venv --without-pip .venv-eager; \
 	$(PIP) --python .venv-eager install -q --no-compile --no-deps -r constraints.txt; \
 	$(PIP) --python .venv-eager install -q --no-deps --no-build-isolation --editable .; \
-	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick -k asyncio $(call pick,--sample=3)
+	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick --any-cost -k asyncio $(call pick,--sample=3)
 
 pure: .venv/installed dist/wheel ## check that the built wheel, and the environment of make test, need no compiled code
 	$(PURE)/python scripts/pure dist/*.whl .venv
 
-interop: .venv-full/group-integrations node-tools ## test against other gRPC implementations
-	@if $(MAKE) -s .tools/tonic/fetched 2> /dev/null; then $(MAKE) -s .tools/tonic/installed; \
-	else $(call without,tonic (needs cargo and its registry)); fi
+interop: .venv-full/group-integrations node-tools go-programs tonic-peer ## test against other gRPC implementations
 	$(BIN)/pytest $(PARALLEL) tests/interop --ignore=$(ADAPTER)
 
 grpcio-pure: ## run make grpcio with pure-Python protobuf behind our codec

@@ -1,15 +1,19 @@
-# The virtual environments and tools that other targets install, all inside the checkout.
+# The virtual environments and tools that other targets install, all inside the checkout, apart from build caches.
 
 PIP := $(PURE)/python -m pip --disable-pip-version-check
 PINS := -c constraints.txt -c tests/constraints.txt
-# Includes folders, because removing a file changes only its folder.
-SOURCES := $(shell find orbit_net -name __pycache__ -prune -o -print)
+LIST_SOURCES := find orbit_net -name __pycache__ -prune -o -type f -print | sort
+SOURCES := $(shell $(LIST_SOURCES))
+# A removed file leaves no newer one behind, so dist/wheel records the list.
+IF_REMOVED := $(shell $(LIST_SOURCES) | cmp -s - dist/wheel || echo stale-wheel)
 WINDOWS := .tools/windows
 # What trio, pytest and zoneinfo also need on Windows. cffi is compiled.
 WINDOWS_PACKAGES := cffi pycparser colorama==0.4.6 tzdata
 TONIC := tests/interop/tonic
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
-CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR=.tools/tonic cargo
+# Outside the checkout, so that a fresh clone does not compile tonic's dependencies again.
+CARGO_CACHE := $${XDG_CACHE_HOME:-$$HOME/.cache}/orbit_net/tonic
+CARGO := CARGO_NET_RETRY=1 CARGO_HTTP_TIMEOUT=20 CARGO_TARGET_DIR="$(CARGO_CACHE)" cargo
 # Skips a check whose program is missing, except in CI.
 without = echo "not available here: $(1)"; test -z "$$CI"
 
@@ -19,7 +23,7 @@ DOWNLOAD_PURE := $(PIP) download -q --only-binary=:all: --platform=any --impleme
 # and the other environments are rebuilt whenever .venv is.
 IF_STALE := $(shell [ "$$(pwd -P)" = "$$(cat .venv/ready 2> /dev/null)" ] && [ -x $(PURE)/python ] || echo stale-environment)
 
-.PHONY: stale-environment node-tools go-programs
+.PHONY: stale-environment stale-wheel node-tools go-programs tonic-peer
 
 # The compiled tests hold their former paths too.
 stale-environment:
@@ -60,10 +64,10 @@ stale-environment:
 	$(PIP) install -q --no-compile $(PINS) --target $(@D) --group datadog
 	touch $@
 
-dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES)
+dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES) $(IF_REMOVED)
 	rm -rf dist
 	$(PURE)/python -m hatchling build -t wheel
-	touch $@
+	$(LIST_SOURCES) > $@
 
 # Installed as by a user: with --find-links, pip prefers the stand-in wheel to grpcio. The sources contain test suites.
 .venv-sdks/ready: constraints.txt tests/constraints.txt .venv/ready | .venv/installed dist/wheel
@@ -132,6 +136,10 @@ node-tools:
 go-programs:
 	@(cd tests/etcd_go && go build -buildvcs=false -o ../../.tools/go/ ./...) || { $(call without,etcd 3.6 (needs Go and its registry)); }
 
+tonic-peer:
+	@if $(MAKE) -s .tools/tonic/fetched 2> /dev/null; then $(MAKE) -s .tools/tonic/installed; \
+	else $(call without,tonic (needs cargo and its registry)); fi
+
 .tools/tonic/fetched: $(TONIC)/Cargo.toml
 	mkdir -p $(@D)
 	$(CARGO) fetch -q --manifest-path $<
@@ -139,5 +147,7 @@ go-programs:
 
 # A separate step, so that a compile error is not taken for a missing registry.
 .tools/tonic/installed: .tools/tonic/fetched $(wildcard $(TONIC)/*.rs $(TONIC)/src/*.rs protos/orbit/*/*.proto)
+	$(CARGO) clean -q --offline --manifest-path $(TONIC)/Cargo.toml --package orbit-peer # it may be another checkout's
 	$(CARGO) build -q --offline --manifest-path $(TONIC)/Cargo.toml
+	cp "$(CARGO_CACHE)/debug/orbit-peer" $(@D)
 	touch $@

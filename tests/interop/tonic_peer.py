@@ -8,7 +8,7 @@ from pathlib import Path
 
 import anyio
 
-PEER = Path(__file__).parents[2] / ".tools/tonic" / "debug" / "orbit-peer"
+PEER = Path(__file__).parents[2] / ".tools/tonic" / "orbit-peer"
 """Where ``make interop`` builds it."""
 
 _PATIENCE = 40.0
