@@ -20,9 +20,10 @@ The first three borrow anyio's worker threads, though not its tokens. Only in th
 from __future__ import annotations
 
 import sys
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from contextvars import copy_context
-from threading import Lock, Thread
+from threading import Event, Lock, Thread
+from time import monotonic
 from types import MethodType, coroutine
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -36,14 +37,14 @@ from orbit_net._base.fork import call_in_child, notice_fork
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
     from concurrent.futures import Executor
-    from contextlib import AbstractContextManager
+    from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
 Result = TypeVar("Result")
 
 _MAX_THREADS: Final = 64
 """Threads of :func:`run_apart` that the tasks of one event loop wait for."""
-_MIN_FILE_THREADS: Final = 40
-"""Threads of :func:`run_to_completion` if the application allows itself no more: anyio's default. A node needs few."""
+_DEFAULT_THREADS: Final = 40
+"""The default limit of anyio and trio. :func:`run_to_completion` always has that many threads; a node needs few."""
 _MAX_STALLED_PROVIDERS: Final = 16
 """Providers that can all be at their limit before any other has to wait: more than a program has token services.
 
@@ -80,8 +81,9 @@ class _Limits:
 
     def __init__(self) -> None:
         self.apart = anyio.Semaphore(_MAX_THREADS)
-        self.files = anyio.CapacityLimiter(_MIN_FILE_THREADS)
+        self.files = anyio.CapacityLimiter(_DEFAULT_THREADS)
         self.all_providers = anyio.CapacityLimiter(1)
+        self.waiting_calls = anyio.CapacityLimiter(1)
         self.providers: WeakValueDictionary[object, _ProviderLimit] = WeakValueDictionary()
         """By identity. Each entry lasts while its provider has calls or threads."""
 
@@ -151,6 +153,19 @@ def _limit_of(provider: object) -> _ProviderLimit:
     return limit
 
 
+def _lowered_limit() -> AbstractAsyncContextManager[object]:
+    """Return a block that applies a lowered default limit to all providers together, as long as their calls wait.
+
+    An application may have lowered it to protect something that its providers share, such as a pool of connections.
+    """
+    threads = _application_limit()
+    if threads >= _DEFAULT_THREADS:
+        return nullcontext()
+    limiter = _current_limits().waiting_calls
+    limiter.total_tokens = threads
+    return limiter
+
+
 # --- running ---
 
 
@@ -166,11 +181,11 @@ async def run_provider(provider: object, function: Callable[[], Result]) -> Resu
     claimed = Lock()  # by the thread when it starts, or by the caller when it leaves before that
     left = Lock()  # by the first of the two to finish. The second returns the tokens.
 
-    def run() -> Result:
+    def run() -> tuple[Result]:
         if not claimed.acquire(blocking=False):
             raise RuntimeError("the caller was cancelled before its thread started")
         try:
-            return function()
+            return (function(),)  # trio would reject a coroutine as the result
         finally:
             if not left.acquire(blocking=False):
                 with suppress(RuntimeError):  # the event loop has closed
@@ -178,7 +193,9 @@ async def run_provider(provider: object, function: Callable[[], Result]) -> Resu
 
     await limit.acquire(job)
     try:
-        return await run_limited(anyio.CapacityLimiter(1), run)
+        async with _lowered_limit():
+            [result] = await run_limited(anyio.CapacityLimiter(1), run)
+            return result
     except RuntimeError:  # Python 3.12 starts no thread in an atexit hook
         if claimed.locked():
             raise
@@ -200,28 +217,55 @@ async def run_to_completion(function: Callable[..., Result], *args: object) -> R
     An abandoned thread would create and lock files after their owner has closed. A cancel scope takes effect only after
     this has returned. ``asyncio.timeout()`` and Ctrl-C are raised from here, after at most :data:`_FINISH_TIMEOUT`.
     """
-    running = Lock()
+    claimed = Lock()  # by the thread when it starts, or by the caller when it leaves before that
+    ended = Event()
 
     def run() -> Result:
-        if not running.acquire(blocking=False):
+        if not claimed.acquire(blocking=False):
             raise RuntimeError("the caller was cancelled before its thread started")
         try:
             return function(*args)
         finally:
-            running.release()
+            ended.set()
 
     notice_fork()
     limiter = _current_limits().files
-    limiter.total_tokens = max(_application_limit(), _MIN_FILE_THREADS)
+    limiter.total_tokens = max(_application_limit(), _DEFAULT_THREADS)
     work = anyio.to_thread.run_sync(run, limiter=limiter)
     is_trio = current_backend().asyncio_task is None
     try:
         return await (work if is_trio else _closed_on_cancellation(work))
     except anyio.get_cancelled_exc_class():
-        if not running.acquire(blocking=False):
-            with anyio.CancelScope(shield=True):
-                await run_apart(lambda: running.acquire(timeout=_FINISH_TIMEOUT))
+        if not claimed.acquire(blocking=False):
+            await _wait_for_thread(ended)
         raise
+
+
+async def _wait_for_thread(ended: Event) -> None:
+    """Wait for a thread's event, through any further cancellations, for at most :data:`_FINISH_TIMEOUT`."""
+    deadline = monotonic() + _FINISH_TIMEOUT
+    with anyio.CancelScope(shield=True):
+        while not ended.is_set() and monotonic() < deadline:
+            with suppress(anyio.get_cancelled_exc_class()):  # the caller raises the first one
+                await run_apart(lambda: ended.wait(deadline - monotonic()))
+
+
+async def run_cleanup(function: Callable[[], object]) -> None:
+    """Like :func:`run_to_completion`, for a function that closes files: no cancellation keeps it from starting."""
+    has_started = False
+
+    def run() -> None:
+        nonlocal has_started
+        has_started = True
+        function()
+
+    with anyio.CancelScope(shield=True):
+        try:
+            await run_to_completion(run)
+        except anyio.get_cancelled_exc_class():  # asyncio's own, which ignores the shield
+            if not has_started:
+                await run_cleanup(function)
+            raise
 
 
 @coroutine

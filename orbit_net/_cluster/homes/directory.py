@@ -13,7 +13,7 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.aio.threads import run_cleanup, run_to_completion
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.home_record import Record
@@ -158,8 +158,7 @@ class HomeDirectory:
     async def aclose(self) -> None:
         """Close the record's log."""
         if self._store is not None:
-            with anyio.CancelScope(shield=True):
-                await run_to_completion(self._store.close)
+            await run_cleanup(self._store.close)
 
     async def run(self) -> None:
         """Send the view to each node that may lack it, until cancelled."""

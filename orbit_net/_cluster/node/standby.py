@@ -21,7 +21,7 @@ import anyio
 
 from orbit_net._base.aio.lifecycle import close_in_turn, detach_from_root
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.aio.threads import run_cleanup, run_to_completion
 from orbit_net._cluster.home_record import Record, encode_homes
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.wal import LocalFiles, RecordLog
@@ -198,8 +198,7 @@ class Standby(Feature):
 
     async def _close_logs(self) -> None:
         if self._logs is not None:
-            with anyio.CancelScope(shield=True):
-                await run_to_completion(self._logs.close)
+            await run_cleanup(self._logs.close)
 
     @property
     def needs_server(self) -> bool:

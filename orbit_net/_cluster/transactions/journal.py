@@ -11,7 +11,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.aio.threads import run_cleanup, run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
@@ -218,8 +218,7 @@ class Journal(Generic[Record]):
 
         if self._log.blocking:
             # Flush even if the caller is being cancelled.
-            with anyio.CancelScope(shield=True):
-                await run_to_completion(close)
+            await run_cleanup(close)
         else:
             close()
 

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 
 import anyio
 import pytest
@@ -14,13 +15,14 @@ from anyio import from_thread, to_thread
 
 from orbit_net._base.aio import threads
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.threads import run_provider, run_to_completion
+from orbit_net._base.aio.threads import run_cleanup, run_provider, run_to_completion
+from orbit_net._rpc.transport.sockets import binding
 from orbit_net.client import CallCredentials
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server
 from support.echo import Echo
 from support.memory import in_memory
-from support.settle import until
+from support.settle import turns, until
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -107,7 +109,8 @@ async def test_stalled_credentials_leave_threads_to_the_application_other_creden
 
 
 @pytest.mark.slow
-async def test_threads_are_bounded_if_each_call_has_a_new_function(service, limiter):
+async def test_threads_are_bounded_if_each_call_has_a_new_function(service, limiter, monkeypatch):
+    monkeypatch.setattr(threads, "_DEFAULT_THREADS", limiter.total_tokens)
     bound = limiter.total_tokens * threads._MAX_STALLED_PROVIDERS
     for _ in range(2):
         calls = [lambda: run_provider(object(), service.fetch)] * 2 * bound
@@ -150,8 +153,11 @@ async def test_node_opens_and_closes_its_logs_while_the_application_is_busy(limi
         await node.wait_ready()
 
 
-@pytest.mark.parametrize("address", ["localhost:0", "*:0", "[::]:0", "unix:socket"])
+@pytest.mark.parametrize("address", ["localhost:0", "*:0", "[::]:0", "unix:socket", "api.test:0"])
 async def test_server_listens_while_the_application_is_busy(address, limiter, tmp_path, monkeypatch):
+    resolve = socket.getaddrinfo
+    if address == "api.test:0":
+        monkeypatch.setattr(socket, "getaddrinfo", lambda _, *others: resolve("127.0.0.1", *others))
     if address.startswith("unix:") and not hasattr(socket, "AF_UNIX"):
         pytest.skip("not applicable: no Unix sockets")
     monkeypatch.chdir(tmp_path)
@@ -246,3 +252,60 @@ async def test_provider_that_is_cancelled_before_its_thread_starts_returns_its_t
         scope.cancel()
         await run_provider(service, service.fetch)
     assert (service.requests, threads._current_limits().all_providers.borrowed_tokens) == ([], 0)
+
+
+async def test_lowered_default_limit_applies_to_all_providers_together(service, limiter):
+    calls = [lambda: run_provider(object(), service.fetch)] * 10
+    async with anyio.create_task_group() as tasks:
+        for call in calls:
+            tasks.start_soon(call)
+        await until(lambda: len(service.requests) >= 2)
+        await anyio.wait_all_tasks_blocked()
+        assert threads._current_limits().waiting_calls.statistics().tasks_waiting == 8
+        assert len(service.requests) == 2
+        service.responds.set()
+    assert len(service.requests) == 10
+
+
+async def test_plain_provider_may_return_a_coroutine():
+    methods = []
+
+    async def sign(context):
+        methods.append(context.method)
+
+    async with in_memory(Echo()) as (_, _, stub):
+        assert await signed(stub, lambda context: sign(context))() == b"x"
+    assert methods == ["/test.Echo/Unary"]
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", None])
+async def test_local_address_is_resolved_without_a_thread_which_virtual_time_would_not_wait_for(host, monkeypatch):
+    def getaddrinfo(*_):
+        return [threading.get_ident()]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    assert await binding.address_info(host, 0) == [threading.get_ident()]
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_repeated_asyncio_cancellation_still_waits_for_a_write(service, anyio_backend):
+    task = asyncio.create_task(run_to_completion(service.fetch))
+    await until(lambda: service.requests)
+    for _ in range(3):
+        task.cancel()
+        await turns(10)
+        assert not task.done()
+    service.responds.set()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_cleanup_runs_once_whenever_asyncio_cancels_it(anyio_backend):
+    for delay in range(1, 10):
+        closed = []
+        task = asyncio.create_task(run_cleanup(partial(closed.append, delay)))
+        await turns(delay)
+        task.cancel()
+        await asyncio.wait([task])
+        assert closed == [delay]

@@ -137,11 +137,22 @@ async def address_info(
         return await anyio.getaddrinfo(host, port, family=family, type=kind, flags=flags)  # noqa: TID251
     name = host.encode() if isinstance(host, str) else host
     look_up = partial(socket.getaddrinfo, name, port, family, kind, 0)
-    # A wildcard needs no name server, and virtual time would not wait for a thread. But gevent would switch greenlets.
-    if name in (None, b"::") and not has_own_executor.get():
+    # Virtual time would not wait for a thread. But under gevent, a lookup on this one would switch greenlets.
+    if _needs_no_name_server(name) and not has_own_executor.get():
         await anyio.lowlevel.checkpoint()
         return look_up(flags)
     return await look_up_apart(partial(look_up, flags))
+
+
+def _needs_no_name_server(name: bytes | None) -> bool:
+    """Return whether this is the wildcard, ``localhost`` (RFC 6761 §6.3) or an IP address."""
+    if name is None or name.lower() == b"localhost":
+        return True
+    try:
+        ip_address(name.decode())
+    except ValueError:
+        return False
+    return True
 
 
 def _built_in(host: str) -> list[Endpoint]:
