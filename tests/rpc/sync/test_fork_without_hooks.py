@@ -137,11 +137,13 @@ def test_state_is_reset_once_if_an_earlier_fork_hook_uses_the_library():
 
 
 def test_calling_thread_checks_for_a_fork_at_most_twice_before_it_waits():
-    check("""
+    """Counted in the parent: in the child, Python 3.15 crashes when a profiler reads the lost threads' stacks."""
+    before = """
         from support.function_calls import recorded_calls
         call()
         with recorded_calls() as codes:
             sync.Stub(channel)._unary_unary("/test.Echo/Unary", b"a", bytes, timeout=60)
         names = [code.co_qualname for code in codes]
         assert names[: names.index("LoopThread.wait")].count("notice_fork") <= 2
-    """)
+    """
+    check("call()", before)
