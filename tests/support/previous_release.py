@@ -40,11 +40,17 @@ OMITTED = tuple(
 """Tests of the release's own files, and folders outside the quick tier, also by their names in 0.4.0."""
 EXAMPLES = (
     "tests/docs/test_examples.py::test_example_program_prints_its_documented_output",
-    "tests/docs/test_examples.py::test_tests_of_the_greeter_example_pass",
     "tests/docs/test_messages.py",
     "tests/docs/test_readme.py::test_readme_hello_runs_in_this_environment",
     "tests/docs/test_readme.py::test_wallet_keeps_its_balance_when_the_node_is_killed",
 )
+
+
+def examples_of(release):
+    """Return the tests that run a release's examples. 0.7.0 has renamed one."""
+    is_older = list(COMMITS).index(release) < list(COMMITS).index("0.7.0")
+    name = "the_greeter_example_pass" if is_older else "an_example_pass_as_the_page_runs_them"
+    return [*EXAMPLES, f"tests/docs/test_examples.py::test_tests_of_{name}"]
 
 
 def covers(name, case):
@@ -130,7 +136,7 @@ def main():
             return bool(os.environ.get("CI"))
         shutil.rmtree(tree / "orbit_net")
         shutil.copytree(ROOT / "orbit_net", tree / "orbit_net")
-        tests, examples = selected(public_tests(tree)), selected(EXAMPLES)
+        tests, examples = selected(public_tests(tree)), selected(examples_of(given.release))
         if not tests and not examples:
             parser.error(f"{given.release} has no public tests in {' '.join(given.paths)}")
         failed = failures(tree, tests, accepted, "--tier=quick", *workers)
