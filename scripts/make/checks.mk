@@ -65,8 +65,9 @@ readme-%: ## run the README's commands in a fresh copy, as an ordinary user, on 
 	@$(call in_fresh_copy,$* 'make gen && make test && make demo')
 
 readme-newest: .venv/ready ## run make gen test, and the tests of concurrency, on the newest Python with the newest dependencies
-	@$(call in_fresh_copy,--newest $(NEWEST_PYTHON) \
-		'make gen && make test; quick=$$?; .venv/bin/pytest $(PARALLEL) --tier=slow $(CONCURRENCY) && exit $$quick')
+	@$(call in_fresh_copy,--newest $(NEWEST_PYTHON) 'make gen && make test; quick=$$?; \
+		$(PIP) install -q -c tests/constraints.txt --group uvloop && \
+		$(PURE)/pytest $(PARALLEL) --tier=slow $(CONCURRENCY) && exit $$quick')
 
 portable: .tools/wheels/ready ## run the README's commands without root, IPv6, /proc, GNU tools and more; needs root: ON=3.13
 	@sh scripts/portable.sh $(or $(ON),3.13) .tools/wheels $(QUICK); status=$$?; \
