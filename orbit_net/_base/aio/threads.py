@@ -20,7 +20,7 @@ The first three borrow anyio's worker threads, though not its tokens. Only in th
 from __future__ import annotations
 
 import sys
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 from contextvars import copy_context
 from threading import Event, Lock, Thread
 from time import monotonic
@@ -37,7 +37,7 @@ from orbit_net._base.fork import call_in_child, notice_fork
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
     from concurrent.futures import Executor
-    from contextlib import AbstractAsyncContextManager, AbstractContextManager
+    from contextlib import AbstractContextManager
 
 Result = TypeVar("Result")
 
@@ -83,7 +83,6 @@ class _Limits:
         self.apart = anyio.Semaphore(_MAX_THREADS)
         self.files = anyio.CapacityLimiter(_DEFAULT_THREADS)
         self.all_providers = anyio.CapacityLimiter(1)
-        self.waiting_calls = anyio.CapacityLimiter(1)
         self.providers: WeakValueDictionary[object, _ProviderLimit] = WeakValueDictionary()
         """By identity. Each entry lasts while its provider has calls or threads."""
 
@@ -119,7 +118,8 @@ class _ProviderLimit:
         """Wait until ``job`` may have a thread."""
         threads = _application_limit()
         self._own.total_tokens = threads
-        self._all.total_tokens = threads * _MAX_STALLED_PROVIDERS
+        # An application may have lowered its limit to protect something that its providers share, such as a pool.
+        self._all.total_tokens = threads if threads < _DEFAULT_THREADS else threads * _MAX_STALLED_PROVIDERS
         await _borrow(self._own, job)
         try:
             await _borrow(self._all, job)
@@ -153,19 +153,6 @@ def _limit_of(provider: object) -> _ProviderLimit:
     return limit
 
 
-def _lowered_limit() -> AbstractAsyncContextManager[object]:
-    """Return a block that applies a lowered default limit to all providers together, as long as their calls wait.
-
-    An application may have lowered it to protect something that its providers share, such as a pool of connections.
-    """
-    threads = _application_limit()
-    if threads >= _DEFAULT_THREADS:
-        return nullcontext()
-    limiter = _current_limits().waiting_calls
-    limiter.total_tokens = threads
-    return limiter
-
-
 # --- running ---
 
 
@@ -193,9 +180,8 @@ async def run_provider(provider: object, function: Callable[[], Result]) -> Resu
 
     await limit.acquire(job)
     try:
-        async with _lowered_limit():
-            [result] = await run_limited(anyio.CapacityLimiter(1), run)
-            return result
+        [result] = await run_limited(anyio.CapacityLimiter(1), run)
+        return result
     except RuntimeError:  # Python 3.12 starts no thread in an atexit hook
         if claimed.locked():
             raise

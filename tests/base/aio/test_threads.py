@@ -51,8 +51,9 @@ def service():
 
 
 @pytest.fixture
-async def limiter():
-    """The application's limiter, with two tokens."""
+async def limiter(monkeypatch):
+    """The application's limiter, as if its default were two tokens."""
+    monkeypatch.setattr(threads, "_DEFAULT_THREADS", 2)
     default = to_thread.current_default_thread_limiter()
     before = default.total_tokens
     default.total_tokens = 2
@@ -109,8 +110,7 @@ async def test_stalled_credentials_leave_threads_to_the_application_other_creden
 
 
 @pytest.mark.slow
-async def test_threads_are_bounded_if_each_call_has_a_new_function(service, limiter, monkeypatch):
-    monkeypatch.setattr(threads, "_DEFAULT_THREADS", limiter.total_tokens)
+async def test_threads_are_bounded_if_each_call_has_a_new_function(service, limiter):
     bound = limiter.total_tokens * threads._MAX_STALLED_PROVIDERS
     for _ in range(2):
         calls = [lambda: run_provider(object(), service.fetch)] * 2 * bound
@@ -255,16 +255,13 @@ async def test_provider_that_is_cancelled_before_its_thread_starts_returns_its_t
 
 
 async def test_lowered_default_limit_applies_to_all_providers_together(service, limiter):
-    calls = [lambda: run_provider(object(), service.fetch)] * 10
-    async with anyio.create_task_group() as tasks:
-        for call in calls:
-            tasks.start_soon(call)
-        await until(lambda: len(service.requests) >= 2)
-        await anyio.wait_all_tasks_blocked()
-        assert threads._current_limits().waiting_calls.statistics().tasks_waiting == 8
-        assert len(service.requests) == 2
-        service.responds.set()
-    assert len(service.requests) == 10
+    limiter.total_tokens = 1
+    for _ in range(2):
+        await abandon([lambda: run_provider(object(), service.fetch)] * 10, lambda: service.requests)
+    assert threads._current_limits().all_providers.borrowed_tokens == len(service.requests) == 1
+    service.responds.set()
+    await run_provider(object(), service.fetch)
+    assert len(service.requests) == 2
 
 
 async def test_plain_provider_may_return_a_coroutine():
