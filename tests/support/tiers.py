@@ -11,7 +11,8 @@ The quick tier leaves out:
 - of a test with many combinations of parameters, all but a sample in which each value occurs;
 - of an async test, all cases but one, except in those two lists and if it depends on the interpreter. Such cases are
   expensive: most start a server or a cluster;
-- the tests above ``QUICK_LIMIT``, except in :data:`NETWORK_LAYER`. Each file keeps its cheapest test.
+- the tests above ``QUICK_LIMIT``, except in :data:`NETWORK_LAYER`. Each file keeps the cheapest of them, if that is
+  within ``GATE_LIMIT``.
 
 Of the other cases, the release tier has:
 
@@ -185,13 +186,15 @@ def _quick_cases(items, costs):
     """Return the set of the items that belong to the quick tier."""
     excluded = RELEASE_MARKS | {"slow"}
     tests = _by_test(item for item in items if not _marks(item) & excluded and not _is_in(item.path, SLOW_FOLDERS))
+    # The tests that start a server or a node reach much code that the cheap ones of their file do not.
     cheapest = {}
-    for name in sorted(tests, key=lambda name: costs.get(name, 0)):
-        cheapest.setdefault(tests[name][0].path, name)
+    for name in sorted(tests.keys() & costs.keys(), key=lambda name: (costs[name], name)):
+        if costs[name] <= durations.GATE_LIMIT:
+            cheapest.setdefault(tests[name][0].path, name)
     quick = set()
     for name, cases in tests.items():
         path = cases[0].path
-        if costs.get(name, 0) <= durations.QUICK_LIMIT or cheapest[path] == name or _is_in(path, NETWORK_LAYER):
+        if costs.get(name, 0) <= durations.QUICK_LIMIT or cheapest.get(path) == name or _is_in(path, NETWORK_LAYER):
             quick.update(islice(_sample(cases), _limit(cases[0])))
     return quick
 

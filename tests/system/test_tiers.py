@@ -82,6 +82,7 @@ twice = pytest.mark.parametrize("a", range(2))
 
 @twice
 def test_new(a): pass
+def test_cheaper(): pass
 @twice
 def test_cheap(a): pass
 @twice
@@ -96,6 +97,7 @@ def test_timed(): pass
 COSTS = """
 ["tests/test_costly.py"]
 test_cheap = 0.1
+test_cheaper = 0.05
 test_medium = 0.5
 test_long = 9.0
 test_needed = 9.0
@@ -124,7 +126,7 @@ def listed(project, *options):
 def test_costs_and_marks_put_each_case_into_one_of_three_tiers(project):
     quick, slow, release = (listed(project, f"--tier={tier}") for tier in ("quick", "slow", "release"))
     assert sorted(quick + slow + release) == listed(project)
-    assert quick == ["cheapest", "new[0]", "new[1]"]
+    assert quick == ["cheaper", "cheapest", "new[0]", "new[1]"]
     assert [name.partition("[")[0] for name in slow] == ["cheap", "cheap", "medium", "needed", "other"]
     assert [name.partition("[")[0] for name in release] == ["long", "long", "medium", "needed", "timed"]
     assert "needed[1]" in slow
@@ -164,8 +166,8 @@ def quick_tests(project, monkeypatch):
 def test_two_halves_run_each_quick_case_once(quick_tests):
     status, output = quick_tests("-rp")
     assert status == 0
-    assert sorted(re.findall(r"PASSED \S+::test_(\S+)", output)) == ["cheapest", "new[0]", "new[1]"]
-    assert "both halves: 3 passed" in output
+    assert sorted(re.findall(r"PASSED \S+::test_(\S+)", output)) == ["cheaper", "cheapest", "new[0]", "new[1]"]
+    assert "both halves: 4 passed" in output
 
 
 @pytest.mark.parametrize("file", ["test_costly.py", "test_all_costly.py"])
