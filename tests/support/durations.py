@@ -15,8 +15,8 @@ import pytest
 
 FILE = "tests/durations.toml"
 HEAD = "# Seconds per case of each test that its cost moves to a later tier. Written by `make durations`.\n"
-QUICK_LIMIT = 0.02
-"""Seconds above which a case leaves the quick tier. That keeps three quarters of its cases, in a third of the time."""
+QUICK_LIMIT = 0.015
+"""Seconds above which a case leaves the quick tier. That keeps three quarters of the cases, in under half the time."""
 GATE_LIMIT = 0.25
 """Seconds above which the gate runs only one case of a test."""
 RELEASE_LIMIT = 1.0
