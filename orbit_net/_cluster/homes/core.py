@@ -21,13 +21,12 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.home_record import Home, Record
-from orbit_net.errors import ConfigurationError, TransactionRefused
-from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
+from orbit_net._cluster.model.key import forms_of
+from orbit_net.errors import TransactionRefused
+from orbit_net.model import AddressableReference, NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Set
-
-    from orbit_net.model import Key
 
 
 UNKNOWN: Final = 0
@@ -238,15 +237,7 @@ def shards_of(actor: AddressableReference, shards: Collection[NodeId]) -> frozen
 
     Coordinators hash the kind of the key too, but participants see only its text: ``42`` may be text or a number.
     """
-    text = str(actor.key)
-    keys: list[Key] = [StringKey(text), *([NoKey()] if isinstance(actor.key, NoKey) else [])]
-    if len(text) <= 20 and text.removeprefix("-").isdecimal() and str(int(text)) == text:
-        for kind in (Int64Key, Int32Key):
-            try:
-                keys.append(kind(int(text)))
-            except ConfigurationError:
-                break
-    chosen = (choose(AddressableReference(actor.addressable_type, key), shards) for key in keys)
+    chosen = (choose(AddressableReference(actor.addressable_type, key), shards) for key in forms_of(str(actor.key)))
     return frozenset(shard for shard in chosen if shard is not None)
 
 

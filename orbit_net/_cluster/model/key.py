@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from uuid import UUID
@@ -14,6 +15,7 @@ MAX_KEY: Final = 2_048
 """Maximum length of a key received from a peer: enough for a URL."""
 
 _NO_KEY_TEXT: Final = "no-key"
+_MAX_INTEGER_LENGTH: Final = len(str(-(1 << 63)))
 
 
 def _init(self: Any, key: Any = MISSING, **old: Any) -> None:
@@ -123,6 +125,18 @@ def key_from_text(text: str) -> Key:
     ``no-key`` gives :class:`NoKey`, the key of a singleton actor. Any other text gives a :class:`StringKey`.
     """
     return NoKey() if text == _NO_KEY_TEXT else StringKey(text)
+
+
+def forms_of(text: str) -> list[Key]:
+    """Return all keys whose text form is ``text``, starting with the :class:`StringKey`."""
+    forms: list[Key] = [StringKey(text)]
+    if text == _NO_KEY_TEXT:
+        forms.append(NoKey())
+    elif len(text) <= _MAX_INTEGER_LENGTH and text.removeprefix("-").isdecimal() and str(int(text)) == text:
+        with suppress(ConfigurationError):  # out of range
+            forms.append(Int64Key(int(text)))
+            forms.append(Int32Key(int(text)))
+    return forms
 
 
 def _check_integer(name: str, value: object, bits: int) -> None:
