@@ -28,6 +28,8 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._base.aio.backend import is_loop_shutdown
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -84,6 +86,19 @@ def reraise_fatal(error: BaseException) -> None:
         if not same:
             outside.__context__ = None  # the group that it was in
         del outside, error
+
+
+def reraise_for_caller(error: BaseException) -> None:
+    """Do what :func:`reraise_fatal` does, in code that may run in the task of the program's own call.
+
+    There a native asyncio cancellation of the task propagates too, such as that of ``asyncio.timeout()``.
+    """
+    try:
+        if is_loop_shutdown(error):
+            raise error
+        reraise_fatal(error)
+    finally:
+        del error  # avoids a reference cycle with this frame
 
 
 def is_silent(error: BaseException, *also: type[BaseException]) -> bool:

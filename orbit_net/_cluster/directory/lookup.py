@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import anyio
 
-from orbit_net._base.aio.gather import drain
-from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.contracts import Method, approves, check_awaitable, implements
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
@@ -19,7 +17,7 @@ from orbit_net.errors import ClusterError, OrbitError
 from orbit_net.model import NodeId, NodeInfo
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Sequence
+    from collections.abc import Awaitable, Callable, Collection
 
     from orbit_net._cluster.directory.resolver import Directory, NodeResolver
     from orbit_net.model import AddressableReference, NodeStatus
@@ -65,24 +63,6 @@ class Lookup:
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
         """Return the node that owns an actor. Raises :class:`OrbitError`."""
         return await self._ask(self._owner_query(), reference, NodeId)
-
-    async def resolve_all(self, references: Sequence[AddressableReference]) -> list[NodeId | OrbitError]:
-        """Return the owner of each actor, or the error of its lookup. Uncached owners are resolved concurrently."""
-        owners: list[Any] = list(map(self.cached_owner, references)) if self._caches else [None] * len(references)
-        unknown = deque([index for index, owner in enumerate(owners) if owner is None])
-
-        async def resolve() -> None:
-            query = self._owner_query()
-            while unknown:
-                index = unknown.popleft()
-                try:
-                    owners[index] = await self._ask(query, references[index], NodeId)
-                except OrbitError as error:
-                    owners[index] = error
-
-        if unknown:
-            await drain(resolve, unknown)
-        return owners
 
     def _owner_query(self) -> Any:
         """Return the directory's method that resolves an actor."""
@@ -218,10 +198,13 @@ class Lookup:
             raise
         except BaseException as error:
             self._log_failure(error, about)
-            raise ClusterError(f"the actor directory raised {type(error).__name__} for {about}") from error
+            raise self._failure(error, about) from error
+
+    def _failure(self, error: BaseException, about: object) -> ClusterError:
+        return ClusterError(f"the actor directory raised {type(error).__name__} for {about}")
 
     def _log_failure(self, error: BaseException, about: object) -> None:
-        reraise_fatal(error)
+        reraise_for_caller(error)
         level = self._failing.level(anyio.current_time(), logging.ERROR)
         _log.log(level, "actor directory %r failed for %s", self._directory, about, exc_info=error)
 

@@ -13,9 +13,9 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_authorized, not_a_member
-from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.model.convert import required
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter, node_of
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -28,6 +28,8 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
+from orbit_net._cluster.transactions.lookups import TimedLookup
+from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.transaction_id import as_text, reference_of
 from orbit_net._cluster.transactions.transport import coordinator_of, is_by_hand
 from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError
@@ -39,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from orbit_net._cluster.transactions.behaviour import Participants
-    from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionState
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.report import Report
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
@@ -73,6 +75,19 @@ class CoordinatorPort(Protocol):
 
     def report(self, transaction_id: TransactionId) -> Report | None:
         """Return the state and participants of a transaction, or None."""
+
+
+async def state_for_participant(
+    coordinator: CoordinatorPort, sender: TransactionMessageSender | None, identity: TransactionId
+) -> TransactionState:
+    """Return this node's response to a participant's status query. Raises :class:`OrbitError`."""
+    if is_by_hand(sender, identity):
+        return TransactionState(StateKind.PREPARING)
+    state = await coordinator.get_transaction_state(identity)
+    if state is NOT_COORDINATED:
+        return manual_state(sender, identity) or state
+    # A commit is only discarded once all participants have acknowledged it, and then none of them queries.
+    return PRESUMED_ABORTED if state is FORGOTTEN else state
 
 
 class _Verification:
@@ -169,8 +184,7 @@ class CoordinatorVerifier:
     async def _ask(self, identity: TransactionId, coordinator: CoordinatorPort | None) -> TransactionState | None:
         node = identity.coordinator
         if node == self._node_id:
-            by_hand = is_by_hand(self._sender, identity)
-            return None if coordinator is None or by_hand else await coordinator.get_transaction_state(identity)
+            return None if coordinator is None else await state_for_participant(coordinator, self._sender, identity)
         if self._sender is None:
             return None
         question = QueryStatus(identity)
@@ -191,13 +205,13 @@ _LOCAL_PEER: Final = Peer(None)
 class Caller:
     """An authenticated node on one connection.
 
-    ``listed`` is whether it is a cluster member. ``log_id`` is its last verified decision log, or None before the first
-    verification.
+    ``listed`` is whether it is a cluster member, or None if the directory has failed. ``log_id`` is its last verified
+    decision log, or None before the first verification.
     """
 
     __slots__ = ("expires", "listed", "log_id", "node_id", "peer")
 
-    def __init__(self, peer: Peer, node_id: NodeId, *, listed: bool, expires: float) -> None:
+    def __init__(self, peer: Peer, node_id: NodeId, *, listed: bool | None, expires: float) -> None:
         self.peer = peer
         self.node_id = node_id
         self.listed = listed
@@ -223,7 +237,7 @@ class Callers:
         self._own = own
         self._gate = gate
         allowed = security is not None and security.allow is not None
-        self._lookup = None if resolver is None or allowed else Lookup(resolver)
+        self._lookup = None if resolver is None or allowed else TimedLookup(resolver)
         self._clock = clock
         self._known: BoundedDict[tuple[int, str], Caller] = BoundedDict(_CACHE_SIZE)
         self._looking = 0
@@ -233,7 +247,7 @@ class Callers:
     async def find(self, name: str, parse: Callable[[str], NodeId]) -> Caller:
         """Authenticate the current call's peer as the node ``name``.
 
-        Raises :class:`GRPCError` with PERMISSION_DENIED if that fails, or with UNAVAILABLE if the directory is down.
+        Raises :class:`GRPCError` with PERMISSION_DENIED if that fails.
         """
         peer, now = _peer(), self._clock()
         key = (id(peer), name)  # id(peer) stays unique because the entry keeps the peer alive
@@ -249,6 +263,8 @@ class Callers:
         except GRPCError:
             if known is None:
                 raise
+            listed = None
+        if listed is None and known is not None:
             listed = True  # keep the previous result while the directory is down
         caller = Caller(peer, node_id, listed=listed, expires=now + RECHECK_AFTER)
         if listed:
@@ -257,8 +273,8 @@ class Callers:
             self._known[key] = caller
         return caller
 
-    async def _lists(self, node_id: NodeId) -> bool:
-        """Return whether the directory lists a node."""
+    async def _lists(self, node_id: NodeId) -> bool | None:
+        """Return whether the directory lists a node, or None if it is down."""
         if self._lookup is None or node_id == self._own:
             return True
         if self._looking >= _CONCURRENT_LOOKUPS:
@@ -266,13 +282,8 @@ class Callers:
         self._looking += 1
         try:
             await self._lookup.resolve_node(node_id)
-        except ClusterError:
-            return False
         except OrbitError as error:
-            # Do not reveal the directory's error to an unauthenticated peer.
-            raise GRPCError(
-                Status.UNAVAILABLE, f"cannot check whether {node_id} is a cluster member; retry later"
-            ) from error
+            return False if isinstance(error, ClusterError) and not error.retryable else None
         finally:
             self._looking -= 1
         return self.knows(node_id)
@@ -324,7 +335,7 @@ class TransactionGate:
         self._node_id = node_id
         self._members = MemberGate(None, security=security)
         self._callers = Callers(node_id, self._members, resolver, security, clock)
-        self._lookup = None if resolver is None else Lookup(resolver)
+        self._lookup = None if resolver is None else TimedLookup(resolver)
         # Authenticated coordinators need no verification, and without a directory none is possible.
         self._provenance = None if security is not None or resolver is None else CoordinatorVerifier(node_id, sender)
 
@@ -369,7 +380,7 @@ class TransactionGate:
         if caller is None:
             caller = await self._callers.find(name, partial(_sender, "ExchangeRequestsProto.sender_node_id"))
             if not caller.listed:
-                raise self._members.refusal(caller.peer, not_a_member(caller.node_id))
+                raise self._unlisted(caller)
         return caller
 
     def read_at_once(
@@ -394,27 +405,38 @@ class TransactionGate:
     ) -> TransactionMessage:
         # Reject before decoding, which could be expensive.
         if not caller.listed and part is not None and (part.prepare is not None or part.read is not None):
-            raise self._members.refusal(caller.peer, not_a_member(caller.node_id))
+            raise self._unlisted(caller)
         try:
             message = required(field, TransactionMessageConverter.from_proto, part)
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
-        reason = self._objection(caller, message, participants, coordinator)
+        reason = self._objection(caller.node_id, message, coordinator)
         if reason is not None:
             raise self._members.refusal(caller.peer, reason)
-        if not caller.listed and isinstance(message, QueryStatus):
+        if caller.listed:
+            return message
+        if isinstance(message, QueryStatus):
+            # A query changes nothing, and denying it could leave an actor locked.
             self.authorize()  # it reads the same as GetTransactionStatus
+            return message
+        is_reply = isinstance(message, (Vote, Acknowledge))
+        if is_reply or not self._is_known(message.transaction_id, participants, coordinator):
+            raise self._unlisted(caller)
         return message
 
+    def _unlisted(self, caller: Caller) -> GRPCError:
+        """Return the error for a caller that is not known to be a member."""
+        if caller.listed is None:
+            # Do not reveal the directory's error to an unauthenticated peer.
+            text = f"cannot check whether {caller.node_id} is a cluster member; retry later"
+            return GRPCError(Status.UNAVAILABLE, text)
+        return self._members.refusal(caller.peer, not_a_member(caller.node_id))
+
     def _objection(
-        self,
-        caller: Caller,
-        message: TransactionMessage,
-        participants: Participants,
-        coordinator: CoordinatorPort | None,
+        self, sender: NodeId, message: TransactionMessage, coordinator: CoordinatorPort | None
     ) -> str | None:
-        """Return why the caller may not send this message, or None."""
-        identity, sender, known = message.transaction_id, caller.node_id, caller.listed
+        """Return why a node may not send this message even as a member, or None."""
+        identity = message.transaction_id
         if isinstance(message, (Vote, Acknowledge)):
             home = self._home(message, coordinator)
             if home is not None and home != sender:
@@ -423,10 +445,7 @@ class TransactionGate:
             return f"{sender} does not coordinate {identity}"
         elif isinstance(message, Prepare) and not identity.log_id and identity.created_at > _latest():
             return f"the transaction of {sender} has a creation time in the future"
-        else:
-            # A query changes nothing, and denying it could leave an actor locked.
-            known = known or isinstance(message, QueryStatus) or self._is_known(identity, participants, coordinator)
-        return None if known else not_a_member(sender)
+        return None
 
     def _home(self, message: Vote | Acknowledge, coordinator: CoordinatorPort | None) -> NodeId | None:
         """Return the node from which a participant voted, or else its cached owner, or None."""

@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net._cluster.transactions.lookups import TimedLookup
     from orbit_net.client import ClientStream, ConnectionPool
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.proto.orbit.transactions import ExchangeAnswerProto, ExchangeAnswersProto
@@ -502,7 +502,9 @@ class ExchangePool:
     ``call`` is the fallback for retries and for messages that a stream cannot take.
     """
 
-    def __init__(self, sender: NodeId, lookup: Lookup, pool: ConnectionPool, tasks: TaskOwner, call: CallNode) -> None:
+    def __init__(
+        self, sender: NodeId, lookup: TimedLookup, pool: ConnectionPool, tasks: TaskOwner, call: CallNode
+    ) -> None:
         self._sender = str(sender)
         self._lookup = lookup
         self._pool = pool
@@ -529,7 +531,7 @@ class ExchangePool:
         pause = _PAUSE
         try:
             with detached():  # the stream outlives the call that caused it to open
-                target = await self._lookup.resolve_node(node)
+                target = await self._address_of(node)
                 stub = TransactionExchangeStub(await self._pool.get_connection(target), retry=False)
                 await exchange.run(stub, partial(self._is_at, node, target))
         except BaseException as raised:  # noqa: BLE001 - an interceptor may raise anything
@@ -541,9 +543,12 @@ class ExchangePool:
             del self._open[node]
             self._again[node] = anyio.current_time() + pause
 
+    async def _address_of(self, node: NodeId) -> str:
+        return await self._lookup.address_of(node, anyio.current_time() + self._pool.config.request_timeout)
+
     async def _is_at(self, node: NodeId, target: str) -> bool:
         try:
-            return await self._lookup.resolve_node(node) == target
+            return await self._address_of(node) == target
         except OrbitError:
             return False
 

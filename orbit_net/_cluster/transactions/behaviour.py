@@ -28,8 +28,9 @@ class TransactionParticipant(Protocol):
     """An actor that takes part in two-phase commit. Its methods must be idempotent for each transaction.
 
     A result must be durable before it is returned: after voting yes, the participant must be able to commit even after
-    a crash. An exception other than :class:`TransactionRefused`, or a result of the wrong type, is logged, and the
-    coordinator retries.
+    a crash. An exception other than :class:`TransactionRefused`, or a result of the wrong type, is logged.
+    Any exception in ``prepare`` aborts the transaction. A method is cancelled when its request times out, so ``commit``
+    must take less than the coordinator's ``request_timeout``.
     """
 
     async def prepare(

@@ -15,7 +15,6 @@ import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.lifecycle import Openable
-from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.deprecation import renamed_keywords
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
@@ -23,7 +22,8 @@ from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, configuration, duration
 from orbit_net._cluster.feature_settings import TransactionConfig
-from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, CoordinatorCore
+from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -36,17 +36,20 @@ from orbit_net._cluster.transactions.core.messages import (
     Vote,
 )
 from orbit_net._cluster.transactions.core.read import reading
-from orbit_net._cluster.transactions.core.records import stored_decisions
+from orbit_net._cluster.transactions.core.records import Decided, history_of, stored_decisions
+from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.disk import DiskVoteLog
+from orbit_net._cluster.transactions.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
+from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
-from orbit_net._cluster.transactions.transaction_id import TransactionId
-from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
+from orbit_net._cluster.transactions.transaction_id import TransactionId, is_marked, marked_uuid
 from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
+    OrbitTimeout,
     StorageError,
     TransactionAborted,
     TransactionError,
@@ -60,78 +63,14 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from orbit_net._cluster.transactions.core.coordinator import CoordinatorEffects
-    from orbit_net._cluster.transactions.core.effects import News, Outgoing
-    from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net._cluster.transactions.core.effects import News
     from orbit_net._cluster.transactions.core.records import DecisionRecord
     from orbit_net._cluster.transactions.core.transaction import Transaction
     from orbit_net._cluster.transactions.log import DecisionLog
-    from orbit_net._cluster.transactions.transport import BeginBroadcast, Cancellable, TransactionMessageSender
+    from orbit_net._cluster.transactions.transport import BroadcastResult, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
 _log = logging.getLogger("orbit_net.transactions")
-
-
-_MAX_IN_FLIGHT: Final = 1_000
-"""Messages in flight above which late votes for unknown transactions get no Abort. The voter queries later."""
-
-
-class Dispatcher:
-    """Sends the coordinator's messages, with at most one copy in flight per target.
-
-    A send times out after ``longest`` seconds, or for a Prepare after its vote timeout. If ``sender`` has
-    ``begin_broadcast``, no task is needed.
-    """
-
-    def __init__(self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], longest: float) -> None:
-        self._sender = sender
-        self._begin: BeginBroadcast | None = getattr(sender, "begin_broadcast", None)
-        self._driver = driver
-        self._longest = longest
-        self._failing = LogRateLimiter(OUTAGE)
-
-    def send(self, outgoing: Outgoing, take: Callable[[BroadcastResult], None]) -> None:
-        """Send the message to the targets that have no copy in flight, and call ``take`` with the result."""
-        message, driver = outgoing.message, self._driver
-        if outgoing.node is not None and driver.under_way >= _MAX_IN_FLIGHT:
-            return
-        identity = message.transaction_id.id
-        kind: object = type(message)
-        # The core resends until it gets a response. Skip targets for which an earlier copy is still being retried.
-        asked = [key for target in outgoing.targets if not driver.in_flight(key := (identity, kind, target))]
-        if asked:
-            targets = [target for _, _, target in asked]
-            if self._begin is None or not driver.post(asked, partial(self._post, outgoing, targets), take):
-                driver.ask(asked, partial(self._deliver, outgoing, targets), take)
-
-    def _timeout(self, message: TransactionMessage) -> float:
-        return message.timeout if isinstance(message, Prepare) else self._longest
-
-    def _post(
-        self,
-        outgoing: Outgoing,
-        targets: list[AddressableReference],
-        take: Callable[[BroadcastResult | None], None],
-    ) -> Cancellable | None:
-        assert self._begin is not None
-        message = outgoing.message
-        return self._begin(targets, message, take, node=outgoing.node, timeout=self._timeout(message))
-
-    async def _deliver(self, outgoing: Outgoing, targets: list[AddressableReference]) -> BroadcastResult:
-        message = outgoing.message
-        timeout = self._timeout(message)
-        try:
-            result = await self._sender.broadcast_message(targets, message, node=outgoing.node, timeout=timeout)
-            check_result(result)
-        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the core resends
-            reraise_fatal(error)
-            level = self._failing.level(anyio.current_time(), logging.ERROR)
-            _log.log(level, "transaction sender %r failed", self._sender, exc_info=True)
-            reason = error if isinstance(error, OrbitError) else OrbitError(f"{type(error).__name__} in the sender")
-            return BroadcastResult(dict.fromkeys(targets, Delivery(reason)))
-        return result
-
-    def __repr__(self) -> str:
-        return f"<Dispatcher over {self._sender!r}>"
 
 
 class OutcomeWaiter:
@@ -333,7 +272,7 @@ class TransactionCoordinator(Openable):
     """Runs two-phase commit: applies operations on several actors atomically, even across crashes.
 
     Use it with ``async with``. Entering recovers the log and resends unfinished decisions. On exit, decided
-    transactions stay in the log and all others are presumed aborted.
+    transactions stay in the log and all others are aborted.
 
     Args:
         node_id: This node's ID, which participants query when they are in doubt.
@@ -374,6 +313,9 @@ class TransactionCoordinator(Openable):
             failed=self._on_log_failed,
         )
         self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
+        self._core._describe = self._dispatcher.describe  # noqa: SLF001 - not public
+        self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
+        self._is_migrated = False
         self._random = random
         self._latest_ms = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
@@ -389,6 +331,15 @@ class TransactionCoordinator(Openable):
         """
         self._bind_loop()
         stored = stored_decisions(await self._driver.open())
+        self._is_migrated = history_of(stored).is_migrated
+        for record in stored.decisions:
+            owner = record.transaction_id.coordinator
+            if isinstance(record, Decided) and owner != self.node_id:
+                await self._driver.close()
+                raise StorageError(
+                    f"{self.node_id} cannot use a decision log with unfinished commits of {owner}: participants accept "
+                    "them only from that node. Check the path, or run the node under that ID until they have finished"
+                )
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
@@ -398,12 +349,30 @@ class TransactionCoordinator(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Stop the coordinator and close its log. Callers that are still committing get :class:`TransactionInDoubt`."""
+        """Stop the coordinator and close its log. Callers that are still committing get :class:`TransactionInDoubt`.
+
+        The participants of undecided transactions get an Abort, which takes at most a second.
+        """
         self._check_loop("a coordinator")
+        messages = self._final_messages() if self._driver.serving else []
         self._driver.stop()
         # In doubt, not aborted: a commit decision may be being written.
         self._end(TransactionInDoubt(f"the coordinator {self.node_id} has stopped"))
         await self._driver.close()
+        if messages:
+            await self._dispatcher.send_finally(messages)
+
+    def _final_messages(self) -> list[Outgoing]:
+        """Return the decisions that no log will resend after the coordinator has closed."""
+        messages = []
+        for transaction in self._core.transactions.values():
+            phase = transaction.phase
+            if phase is Phase.PREPARING:
+                abort = Abort(transaction.id, f"the coordinator {self.node_id} has stopped")
+                messages.append(Outgoing(abort, tuple(transaction.participants.values())))
+            elif phase is Phase.ABORTING or (phase is Phase.COMMITTING and self._is_in_memory):
+                messages.append(transaction.outgoing())
+        return messages
 
     @property
     def serving(self) -> bool:
@@ -454,18 +423,13 @@ class TransactionCoordinator(Openable):
         await self._before_begin()
         self._check()
         number = self._core.next_number()
-        now_ms = None
-        if not self._core.log_id:
+        log_id = self._core.log_id
+        now_ms = int(time.time() * 1_000)
+        if not log_id:
             # Participants order the transactions of a log without an ID by this time, so it must not go back.
-            now_ms = self._latest_ms = max(self._latest_ms, int(time.time() * 1_000))
-        identity = TransactionId.generate(
-            self.node_id,
-            log_id=self._core.log_id,
-            number=number,
-            previous_attempts=previous_attempts,
-            now_ms=now_ms,
-            random=self._random,
-        )
+            now_ms = self._latest_ms = max(self._latest_ms, now_ms)
+        uuid = marked_uuid(log_id, self._random)
+        identity = TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
         self._core.begin(identity, current_backend().clock(), votes)
         self._driver.nudge()
         if observed.transactions is not None:
@@ -621,25 +585,40 @@ class TransactionCoordinator(Openable):
         """
         await anyio.lowlevel.checkpoint()
         self._check()
-        self._driver.do(self._answered(message, sender, anyio.current_time()))
+        if not self._is_manual(message.transaction_id):  # the core would answer a yes vote with Abort
+            self._driver.do(self._answered(message, sender, anyio.current_time()))
 
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
-        """Return the durable state of a transaction. An unknown one is ABORTED (presumed abort).
+        """Return the durable state of a transaction. ABORTED means that it has not committed, and never will.
 
-        **That includes an old commit:** only the last 1,000 finished transactions are retained, and a restart may lose
-        those.
+        The state is UNKNOWN if the transaction may have committed, but the coordinator cannot tell:
 
-        The state is UNKNOWN if the coordinator's decision log has been lost or replaced since the transaction started.
+        - It is no longer among the last 1,000 finished transactions. The built-in logs keep those across a restart.
+        - The decision log has been lost or replaced since the transaction started.
+        - The program has sent its Prepare itself.
+
         Raises :class:`TransactionRefused` for a transaction of another coordinator, and :class:`TransactionInDoubt` if
         the log has failed.
         """
         self._check()
-        state = self._core.status(transaction_id)
+        state = self._core._outcome(transaction_id)  # noqa: SLF001 - not public
+        if state is FORGOTTEN and self._is_manual(transaction_id):
+            state = NOT_COORDINATED
         try:
             await self._driver.sync()
         except StorageError as error:
             raise TransactionInDoubt(str(error)) from error
         return state
+
+    def _is_manual(self, identity: TransactionId) -> bool:
+        """Return whether a transaction names this node, but the coordinator has not run it; see :mod:`.manual`."""
+        core = self._core
+        if identity.log_id or identity.coordinator != self.node_id or core.get(identity) is not None:
+            return False
+        # Releases before 0.8.0 did not mark their UUIDs. Those with a log of format 1 did not number them either.
+        if is_marked(identity.id, core.log_id) or (identity.number and not core.log_id):
+            return False
+        return not self._is_migrated or manual_state(self._sender, identity) is not None
 
     def report(self, transaction_id: TransactionId) -> Report | None:
         """Return the state and participants of an unfinished or recently finished transaction, or None."""
@@ -676,12 +655,25 @@ class TransactionCoordinator(Openable):
             # Unreachable participants are retried in the background.
             waiter.finished.set()
         now = current_backend().clock()
+        has_timed_out = False
         for target, delivery in result.deliveries.items():
             if isinstance(delivery.reply, (Vote, Acknowledge)):
                 self._take(partial(self._answered, delivery.reply, outgoing.node, now))
-            elif delivery.error is not None:
-                reason, retryable = str(delivery.error), delivery.error.retryable
-                self._take(partial(self._core.undelivered, identity, target, reason, now, retryable=retryable))
+            elif delivery.error is not None and isinstance(outgoing.message, Prepare):
+                self._take(partial(self._not_prepared, identity, target, delivery.error, result))
+            elif isinstance(delivery.error, OrbitTimeout):
+                has_timed_out = True
+        if has_timed_out:
+            self._dispatcher.extend(outgoing.message)
+
+    def _not_prepared(
+        self, identity: TransactionId, actor: AddressableReference, error: OrbitError, result: BroadcastResult
+    ) -> CoordinatorEffects:
+        transaction = self._core.transactions.get(identity)
+        if transaction is None or transaction.phase is not Phase.PREPARING:
+            return Effects()  # the first failed actor has aborted it, and each explanation may list all of them
+        reason, retryable = self._dispatcher.explain(identity, actor, error, result)
+        return self._core._veto(identity, actor, reason, anyio.current_time(), retryable=retryable)  # noqa: SLF001
 
     def _answered(self, message: Vote | Acknowledge, sender: NodeId | None, now: float) -> CoordinatorEffects:
         if isinstance(message, Vote):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 from threading import Lock
@@ -10,7 +10,15 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
-from orbit_net._cluster.transactions.core.records import DecisionRecord, KeptRecord, Opened
+from orbit_net._cluster.transactions.core.commits import first_number
+from orbit_net._cluster.transactions.core.records import (
+    DecisionRecord,
+    Finished,
+    KeptRecord,
+    Opened,
+    history_of,
+    with_history,
+)
 from orbit_net._cluster.transactions.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
@@ -69,6 +77,27 @@ class _Content(Protocol):
     def records(self) -> Iterable[AnyRecord]: ...
 
 
+class _Decisions(MemoryLog):
+    """The contents of a decision log on disk, whose checkpoints keep the recent commits (see :mod:`.core.commits`).
+
+    A checkpoint has a ``Finished`` record for each commit from the horizon on, so the lowest of them is the horizon
+    when it is read. Earlier releases ignore these records, and write none.
+    """
+
+    def records(self) -> Iterable[DecisionRecord]:
+        horizon = self._commits.horizon
+        commits = [Finished(each) for each in self._commits.ids() if each.log_id and each.number >= horizon]
+        return (*super().records(), *commits)
+
+    def end_checkpoint(self) -> None:
+        """Set the horizon, after the records of a checkpoint and no others have been replayed."""
+        commits = self._commits.ids()
+        self._commits.raise_horizon(commits[0].number if commits else first_number(self._opened + 1))
+
+    def _replay_opening(self, times: int) -> None:
+        self._opened = times
+
+
 class _DiskRecords:
     """Writes records both to ``content`` and to a write-ahead log, from which it recovers them."""
 
@@ -85,6 +114,7 @@ class _DiskRecords:
         path = self._log.path
         # The database of format 1 that this log replaces.
         self._database = path.with_suffix(".db") if path.name == kind.name else None
+        self._is_migrated = False
         self._lock = Lock()  # a checkpoint must see the contents between two batches
 
     def _read(self) -> None:
@@ -95,12 +125,17 @@ class _DiskRecords:
             with decoding(self._log.path, TRANSACTION_LOG):
                 for piece in self._log.read_checkpoint():
                     self._replay(piece.splitlines())
+                if self._log.stored_checkpoint is not None:
+                    self._end_checkpoint()
                 for batch in batches:
                     self._replay(batch.records)
             self._migrate()
         except BaseException:
             self.close()
             raise
+
+    def _end_checkpoint(self) -> None:
+        """Do nothing. It is called between the replay of a checkpoint and that of the later records."""
 
     def _replay(self, lines: Iterable[bytes]) -> None:
         records = [decode_record(line) for line in lines]
@@ -135,7 +170,7 @@ class _DiskRecords:
                 warn_of_unused(database, self._log.path)
             return
         migration.move(database.parent, find, read)
-        migration.convert(write)
+        self._is_migrated = migration.convert(write)
 
     def _write(self, records: Sequence[AnyRecord]) -> None:
         self.writes += 1
@@ -179,7 +214,7 @@ def _pieces(records: Iterator[AnyRecord]) -> Iterator[bytes]:
 class DiskLog(_DiskRecords):
     """A two-phase commit coordinator's log on disk.
 
-    It keeps each commit decision until all participants acknowledge it.
+    It keeps each commit decision until all participants acknowledge it, and the IDs of the last 1,000 commits.
 
     Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageCorrupted` with a remedy. ``writes`` counts
     the appended batches of records, each of which takes one ``fsync``. ``files`` and ``random`` are for simulations.
@@ -190,8 +225,11 @@ class DiskLog(_DiskRecords):
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
-        self._decisions = MemoryLog(random=random)
+        self._decisions = _Decisions(random=random)
         super().__init__(self._decisions, directory, _DECISIONS, files, random)
+
+    def _end_checkpoint(self) -> None:
+        self._decisions.end_checkpoint()
 
     def load(self) -> StoredDecisions:
         """Open the coordinator's log, creating its directory if needed, and return the stored commit decisions.
@@ -202,7 +240,7 @@ class DiskLog(_DiskRecords):
         self._decisions.log_id = self._log.log_id
         stored = self._decisions.load()
         self._log.append([encode_record(Opened(stored.opened))])  # before any number of this opening is issued
-        return stored
+        return with_history(stored, replace(history_of(stored), is_migrated=self._is_migrated))
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
         """Append a two-phase commit coordinator's log records, such as commit decisions, to the log on disk.

@@ -4,7 +4,8 @@ In the current format, a transaction ID contains the ID of the coordinator's log
 have neither, so the migration sets both to 0. IDs whose log ID is 0 are ordered by their creation time, so migrated IDs
 keep the order that they had in format 1.
 
-Presumed abort still applies to a migrated transaction: if the coordinator has no decision for it, it counts as aborted.
+Presumed abort applies to these IDs while the coordinator that has migrated the log runs. After a further restart it
+cannot distinguish them from those of manual transactions, and reports an undecided one as UNKNOWN.
 """
 
 from __future__ import annotations

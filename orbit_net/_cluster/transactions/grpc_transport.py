@@ -6,24 +6,29 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument, timeout_of
-from orbit_net._cluster.directory.lookup import Lookup, check_resolver
+from orbit_net._cluster.directory.lookup import check_resolver
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
-from orbit_net._cluster.transactions.core.messages import QueryStatus
+from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
+from orbit_net._cluster.transactions.lookups import TimedLookup
+from orbit_net._cluster.transactions.manual import ManualTransactions
 from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
-from orbit_net._cluster.transactions.transaction_id import name_of
+from orbit_net._cluster.transactions.transaction_id import NIL_UUID, name_of
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
     BroadcastResult,
@@ -35,7 +40,7 @@ from orbit_net._cluster.transactions.transport import (
 )
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
-from orbit_net.errors import ConfigurationError, OrbitError, RpcError
+from orbit_net.errors import ConfigurationError, OrbitError, RpcError, TransactionRefused
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageRequest,
@@ -51,6 +56,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.batch_client import PostedBroadcast
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net._cluster.transactions.lookups import Owners
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net.client import ChannelSettings, OutgoingCall, PoolStats, RetryPolicy, TlsConfig
@@ -65,7 +71,31 @@ Response = TypeVar("Response")
 _BREAKER = BreakerPolicy(isolation=1.0)
 """No other node can take a participant's place, so a restarted node has to be noticed soon."""
 
+_LOOKUP_TIMEOUT: Final = 30.0
+"""The least seconds that a message without a timeout waits for the resolver: the default ``request_timeout``."""
+_RECENT_PREPARES: Final = 1_024
+"""Undecided transactions whose nodes are retained, to name them in errors: about the default ``max_transactions``."""
+
 _log = logging.getLogger("orbit_net.transactions")
+
+
+class _TimeLimit:
+    """The time for one message, with its lookups and all attempts. Lookups end at ``deadline`` even without a timeout.
+
+    ``milliseconds`` is the timeout of one attempt, after which its response is no longer awaited.
+    """
+
+    __slots__ = ("_is_set", "deadline", "milliseconds")
+
+    def __init__(self, timeout: Timeout, request_timeout: float, now: float) -> None:
+        self._is_set = timeout is not None
+        seconds = max(_LOOKUP_TIMEOUT, request_timeout) if timeout is None else timeout_of(timeout)
+        self.deadline = now + seconds
+        self.milliseconds = int(1_000 * max(0.0, min(seconds, request_timeout)))
+
+    def remaining(self) -> float | None:
+        """Return the timeout for a call that starts now."""
+        return max(0.0, self.deadline - anyio.current_time()) if self._is_set else None
 
 
 class _NodePool(ConnectionPool):
@@ -122,7 +152,7 @@ class GrpcTransactionMessageSender(Openable):
             check_resolver("resolver", resolver)
         self.node_id = node_id
         self.resolver = resolver
-        self._lookup = Lookup(resolver)
+        self._lookup = TimedLookup(resolver)
         self._own_pool = pool is None
         self.pool = pool or _NodePool(
             config,
@@ -137,7 +167,12 @@ class GrpcTransactionMessageSender(Openable):
         self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self._tasks, self._call_node)
         self.by_hand: dict[TransactionId, int] = {}
         """The messages in flight of each manually coordinated transaction, which participants may try to verify."""
+        self._manual = ManualTransactions()
+        self._destinations: BoundedDict[TransactionId, dict[AddressableReference, NodeId]] = BoundedDict(
+            _RECENT_PREPARES
+        )
         self._unreached = KeyedLogRateLimiter()
+        self._missed = KeyedLogRateLimiter()
 
     async def open(self) -> Self:
         """Open the sender of transaction messages, and its connection pool unless the caller supplied one."""
@@ -183,7 +218,7 @@ class GrpcTransactionMessageSender(Openable):
             target: The actor.
             message: The message.
             node: The actor's node, if known. Otherwise the resolver finds it.
-            timeout: Limit over all attempts, in seconds or as a timedelta.
+            timeout: Limit over the lookups and all attempts, in seconds or as a timedelta.
 
         Raises:
             RpcError: The call failed. With a status that is retried, it is also a :class:`NetworkError` or an
@@ -194,19 +229,28 @@ class GrpcTransactionMessageSender(Openable):
         if not hasattr(target, "addressable_type"):
             raise invalid_argument("target", target, "an AddressableReference")
         policy = self._retry_policy(message)
+        now = current_backend().clock()
+        limit = _TimeLimit(timeout, self.pool.config.request_timeout, now)
+        actor = target
+        if not message.transaction_id.log_id:
+            [actor] = self._manual.record(message, (target,), now)
         # Coordinators are addressed by node; they are not in the actor directory.
-        where = await self._lookup.resolve_addressable(target) if node is None else node
-        stub = await self._stub(where)
+        if node is None:
+            node, address = await self._lookup.locate(actor, limit.deadline)
+        else:
+            address = await self._lookup.address_of(node, limit.deadline)
+        # The pool's checkpoint keeps a caller that is already cancelled from sending.
+        stub = TransactionServiceStub(await self.pool.get_connection(address))
         request = TransactionMessageRequest(
             sender_node_id=str(self.node_id),
             target_actor_type=target.addressable_type,
             target_actor_key=str(target.key),
             message=TransactionMessageConverter.to_proto(message),
-            timeout_ms=self._milliseconds(timeout),
+            timeout_ms=limit.milliseconds,
             inline_reply=True,
             accepts_agreed=True,
         )
-        call = stub.send_transaction_message(request, timeout=_seconds(timeout), retry=policy or False)
+        call = stub.send_transaction_message(request, timeout=limit.remaining(), retry=policy or False)
         # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
         # transaction of format 1, which has no log ID, is still being prepared.
         manual = not message.transaction_id.log_id and not isinstance(message, QueryStatus)
@@ -214,7 +258,7 @@ class GrpcTransactionMessageSender(Openable):
         delivery = delivery_of(response, target, message)
         if _log.isEnabledFor(logging.DEBUG):
             kind, took = type(message).__name__, delivery.processing_time * 1_000
-            extra = {"message_type": kind, "actor": str(target), "peer": str(where), "milliseconds": took}
+            extra = {"message_type": kind, "actor": str(target), "peer": str(node), "milliseconds": took}
             _log.debug("sent %s to %s (%.0f ms)", kind, target, took, extra=extra)
         # The actor rejected the message, so a retry would not help.
         if delivery.error is not None:
@@ -239,15 +283,17 @@ class GrpcTransactionMessageSender(Openable):
         """Send a message to many actors, to all their nodes concurrently, with up to 1,000 actors per request.
 
         Each node receives only its own actors' operations. Failures are reported per target in the result, whose
-        ``raise_for_failures()`` raises them. If no target is reached, a warning is logged, at most once a minute. If
+        ``raise_for_failures()`` raises them. A failure is logged as a warning, at most once a minute. If
         the caller is cancelled, each message may or may not have arrived. The same holds if a request times out: one
         slow actor then fails all targets of its request, although the others may have received the message.
+
+        A no vote is a reply and not a failure. Read each target's vote in ``deliveries`` before you send a Commit.
 
         Args:
             targets: The actors.
             message: The message.
             node: The node of all the actors, if known.
-            timeout: Limit over all attempts, in seconds or as a timedelta.
+            timeout: Limit over the lookups and all attempts, in seconds or as a timedelta.
         """
         try:
             found: dict[AddressableReference, Any] = dict.fromkeys(targets)  # each gets its Delivery below
@@ -256,19 +302,25 @@ class GrpcTransactionMessageSender(Openable):
                 raise
             raise invalid_argument("targets", targets, "a list of AddressableReference") from None
         wanted = list(found)
-        by_node = {node: wanted} if node is not None else await self._grouped(wanted, found)
-        parts = [
-            (where, group[first : first + MOST_TARGETS])
-            for where, group in by_node.items()
-            for first in range(0, len(group), MOST_TARGETS)
-        ]
-        if parts:
+        nodes = set() if node is None else {node}
+        if wanted:
             policy = self._retry_policy(message)
-            messages = for_groups(message, [group for _, group in parts])
-            requests = [(*part, own, timeout, found, policy) for part, own in zip(parts, messages, strict=True)]
-            await gather(self._to_node, requests)
+            now = current_backend().clock()
+            limit = _TimeLimit(timeout, self.pool.config.request_timeout, now)
+            actors = wanted if message.transaction_id.log_id else self._manual.record(message, wanted, now)
+
+            async def send(owners: Owners) -> None:
+                by_node = _grouped(wanted, owners, found)
+                nodes.update(by_node)
+                await self._to_nodes(by_node, message, limit, found, policy)
+
+            if node is None:
+                await self._lookup.with_owners(actors, limit.deadline, send)
+            else:
+                await self._to_nodes({node: wanted}, message, limit, found, policy)
         result = BroadcastResult(found)
-        self._log_broadcast(type(message).__name__, frozenset(by_node), result)
+        if not isinstance(message, QueryStatus) or message.transaction_id.id != NIL_UUID:  # see key_forms
+            self._log_broadcast(type(message).__name__, frozenset(nodes), result)
         return result
 
     def begin_broadcast(
@@ -305,12 +357,17 @@ class GrpcTransactionMessageSender(Openable):
         return posted
 
     def _log_broadcast(self, kind: str, nodes: frozenset[NodeId], result: BroadcastResult) -> None:
-        """Log a broadcast. Total failures are rate limited, because a coordinator keeps resending."""
+        """Log a broadcast. Failures are rate limited, because a coordinator keeps resending."""
         level = logging.INFO
-        if result.reached_nobody:
+        errors = result.failed.values()
+        if errors and len(errors) == len(result.deliveries):
             level = self._unreached.level((kind, nodes), anyio.current_time())
         elif self._unreached:
             self._unreached.reset((kind, nodes))
+        # A participant that rejects a Prepare has not missed it. Successes in between do not reset this limit.
+        is_missed = any(kind != "Prepare" or not isinstance(error, TransactionRefused) for error in errors)
+        if level == logging.INFO and is_missed and self._missed.count((kind, nodes), anyio.current_time()):
+            level = logging.WARNING
         if _log.isEnabledFor(level):
             extra = {"message_type": kind, "nodes": len(nodes), **result.counts()}
             _log.log(level, "broadcast %s to %d nodes: %s", kind, len(nodes), result, extra=extra)
@@ -321,24 +378,34 @@ class GrpcTransactionMessageSender(Openable):
 
     # --- nodes -----------------------------------------------------------------------------------
 
-    async def _grouped(
-        self, targets: Sequence[AddressableReference], found: dict[AddressableReference, Delivery]
-    ) -> dict[NodeId, list[AddressableReference]]:
-        """Group the targets by node, resolving uncached ones concurrently. Failures are recorded in ``found``."""
-        groups: defaultdict[NodeId, list[AddressableReference]] = defaultdict(list)
-        for target, owner in zip(targets, await self._lookup.resolve_all(targets), strict=True):
-            if isinstance(owner, NodeId):
-                groups[owner].append(target)
-            elif hasattr(target, "addressable_type"):
-                found[target] = Delivery(owner)
-            else:
-                found[target] = Delivery(invalid_argument("target", target, "an AddressableReference"))
-        return groups
+    def _node_of(self, transaction_id: TransactionId, actor: AddressableReference) -> NodeId | None:
+        """Return the node to which a coordinator's recent Prepare for an actor went, or None."""
+        return self._destinations.get(transaction_id, {}).get(actor) or self._lookup.cached_owner(actor)
 
-    async def _stub(self, node: NodeId) -> TransactionServiceStub:
-        # The pool's checkpoint keeps a caller that is already cancelled from sending.
-        connection = await self.pool.get_connection(await self._lookup.resolve_node(node))
-        return TransactionServiceStub(connection)
+    async def _to_nodes(
+        self,
+        by_node: dict[NodeId, list[AddressableReference]],
+        message: TransactionMessage,
+        limit: _TimeLimit,
+        found: dict[AddressableReference, Delivery],
+        policy: RetryPolicy | None,
+    ) -> None:
+        """Send each node its part of a message concurrently, and record each target's outcome in ``found``."""
+        parts = [
+            (node, group[first : first + MOST_TARGETS])
+            for node, group in by_node.items()
+            for first in range(0, len(group), MOST_TARGETS)
+        ]
+        if not parts:
+            return
+        identity = message.transaction_id
+        if identity.log_id and isinstance(message, Prepare):
+            self._destinations[identity] = {target: node for node, group in parts for target in group}
+        elif self._destinations:
+            self._destinations.pop(identity, None)
+        messages = for_groups(message, [group for _, group in parts])
+        requests = [(*part, own, limit, found, policy) for part, own in zip(parts, messages, strict=True)]
+        await gather(self._to_node, requests)
 
     async def _response(
         self,
@@ -370,32 +437,33 @@ class GrpcTransactionMessageSender(Openable):
         node: NodeId,
         targets: list[AddressableReference],
         message: TransactionMessage,
-        timeout: Timeout,
+        limit: _TimeLimit,
         found: dict[AddressableReference, Delivery],
         policy: RetryPolicy | None,
     ) -> None:
         """Send a node its part of a message, and record each target's outcome in ``found``."""
         try:
-            stub = await self._stub(node)
+            address = await self._lookup.address_of(node, limit.deadline)
+            stub = TransactionServiceStub(await self.pool.get_connection(address))
             request = BroadcastMessageRequest(
                 sender_node_id=str(self.node_id),
                 targets=[Target(*name_of(target)) for target in targets],
                 message=TransactionMessageConverter.to_proto(message),
-                timeout_ms=self._milliseconds(timeout),
+                timeout_ms=limit.milliseconds,
                 inline_reply=True,
                 accepts_agreed=True,
             )
-            call = stub.broadcast_transaction_message(request, timeout=_seconds(timeout), retry=policy or False)
+            call = stub.broadcast_transaction_message(request, timeout=limit.remaining(), retry=policy or False)
             identity = message.transaction_id
             response = await self._response(call, request, None if identity.log_id else identity)
             deliveries = deliveries_of(response, targets, message)
         except BaseException as raised:  # noqa: BLE001 - an interceptor may raise anything
-            error = contained(raised, node, _log)
+            error = _contained(raised, node)
             _log.debug("failed to send %s to %s: %s", type(message).__name__, node, error)
             # The failure of the request applies to all its targets.
             deliveries = [Delivery(error)] * len(targets)
         if deliveries is None:
-            await self._one_by_one(node, targets, message, timeout, found)
+            await self._one_by_one(node, targets, message, limit, found)
         else:
             found.update(zip(targets, deliveries, strict=True))
 
@@ -420,30 +488,28 @@ class GrpcTransactionMessageSender(Openable):
                 return
             await anyio.sleep(pause)
             policy = _without_first(policy)
-        await self._to_node(node, targets, message, max(0.0, deadline - anyio.current_time()), found, policy)
+        now = anyio.current_time()
+        limit = _TimeLimit(max(0.0, deadline - now), self.pool.config.request_timeout, now)
+        await self._to_node(node, targets, message, limit, found, policy)
 
     async def _one_by_one(
         self,
         node: NodeId,
         targets: list[AddressableReference],
         message: TransactionMessage,
-        timeout: Timeout,
+        limit: _TimeLimit,
         found: dict[AddressableReference, Delivery],
     ) -> None:
         """Resend to each target separately, for a node that reports only a failure count. Duplicates are harmless."""
 
         async def send(target: AddressableReference, own: TransactionMessage) -> None:
             try:
-                found[target] = Delivery(None, await self.send_message(target, own, node=node, timeout=timeout))
+                reply = await self.send_message(target, own, node=node, timeout=limit.remaining())
+                found[target] = Delivery(None, reply)
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
-                found[target] = Delivery(contained(error, node, _log))
+                found[target] = Delivery(_contained(error, node))
 
         await gather(send, list(zip(targets, for_each(message, targets), strict=True)))
-
-    def _milliseconds(self, timeout: Timeout) -> int:
-        # The timeout of one attempt, after which its response is no longer awaited.
-        limit = self.pool.config.request_timeout
-        return int(1_000 * (limit if timeout is None else max(0.0, min(timeout_of(timeout), limit))))
 
     def __repr__(self) -> str:
         return f"<GrpcTransactionMessageSender of {self.node_id} over {self.pool!r}>"
@@ -458,5 +524,24 @@ def _without_first(policy: RetryPolicy) -> RetryPolicy | None:
     return replace(policy, max_attempts=policy.max_attempts - 1, initial_backoff=delay)
 
 
-def _seconds(timeout: Timeout) -> float | None:
-    return None if timeout is None else timeout_of(timeout)
+def _grouped(
+    targets: Sequence[AddressableReference], owners: Owners, found: dict[AddressableReference, Delivery]
+) -> dict[NodeId, list[AddressableReference]]:
+    """Group the resolved targets by node. Failed lookups are recorded in ``found``."""
+    groups: defaultdict[NodeId, list[AddressableReference]] = defaultdict(list)
+    for target, owner in zip(targets, owners, strict=True):
+        if isinstance(owner, NodeId):
+            groups[owner].append(target)
+        elif owner is None:
+            continue
+        elif hasattr(target, "addressable_type"):
+            found[target] = Delivery(owner)
+        else:
+            found[target] = Delivery(invalid_argument("target", target, "an AddressableReference"))
+    return groups
+
+
+def _contained(error: BaseException, node: NodeId) -> OrbitError:
+    """Convert the exception of a call to one node. A cancellation of the broadcast's caller propagates."""
+    reraise_for_caller(error)
+    return contained(error, node, _log)

@@ -6,17 +6,20 @@ from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Protocol
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.commits import RecentCommits, first_number
 from orbit_net._cluster.transactions.core.records import (
     Applied,
     Finished,
     Kept,
     Known,
+    LogHistory,
     Opened,
     Pruned,
     Stored,
     StoredDecisions,
     Undone,
     Voted,
+    with_history,
 )
 
 if TYPE_CHECKING:
@@ -98,11 +101,13 @@ class MemoryLog:
         self.log_id = (random or SystemRandom()).randrange(1, 2**64)
         self._opened = 0
         self._decisions: dict[TransactionId, Decided | Failed] = {}
+        self._commits = RecentCommits()
 
     def load(self) -> StoredDecisions:
         """Return the ID of the coordinator's log, and the commit decisions that are not yet acknowledged."""
         self._opened += 1
-        return StoredDecisions(self.log_id, self._opened, tuple(self._decisions.values()))
+        stored = StoredDecisions(self.log_id, self._opened, tuple(self._decisions.values()))
+        return with_history(stored, LogHistory(self._commits.ids(), self._commits.horizon))
 
     def records(self) -> Iterable[DecisionRecord]:
         """Return the shortest list of log records that rebuilds the coordinator's log, for a checkpoint."""
@@ -120,10 +125,15 @@ class MemoryLog:
         for record in records:
             if isinstance(record, Finished):
                 self._decisions.pop(record.transaction_id, None)
+                self._commits.add(record.transaction_id)
             elif isinstance(record, Opened):
-                self._opened = record.times
+                self._replay_opening(record.times)
             else:
                 self._decisions[record.transaction_id] = record
+
+    def _replay_opening(self, times: int) -> None:
+        self._opened = times
+        self._commits.raise_horizon(first_number(times + 1))  # records() omits the finished commits
 
     def close(self) -> None:
         """Do nothing: a transaction log in memory has no resources to release."""

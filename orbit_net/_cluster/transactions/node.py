@@ -10,6 +10,7 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
 from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog
+from orbit_net._cluster.transactions.folder_owner import check_owner
 from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.participants import DurableParticipants
@@ -37,7 +38,8 @@ class TransactionNode(Openable):
 
     Add its ``service`` to a gRPC server created with its ``server_settings``. Enter the node with ``async with`` before
     the server listens: that recovers the logs and migrates SQLite logs of an earlier release. A directory with unknown
-    files and no logs is rejected.
+    files and no logs is rejected. One that another node has used logs a warning, or is rejected if it has that node's
+    unfinished commits.
 
     Args:
         node_id: This node's ID.
@@ -140,6 +142,8 @@ class TransactionNode(Openable):
                     await run_to_completion(check_folder, self._folder, TRANSACTIONS)
                 for part in (self.sender, self.participants, self.coordinator):
                     await part.open()
+                if self._folder is not None:
+                    await run_to_completion(check_owner, self._folder, self.node_id)
         except BaseException:
             await self.aclose()
             raise

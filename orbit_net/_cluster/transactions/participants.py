@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 import anyio
 
 from orbit_net._base.aio.lifecycle import Openable
-from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.aio.user_errors import reraise_fatal, reraise_for_caller
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
@@ -33,8 +33,10 @@ from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.deletions import DeletionReview
 from orbit_net._cluster.transactions.disk import DiskLog
 from orbit_net._cluster.transactions.journal import check_log
+from orbit_net._cluster.transactions.key_forms import KeyForms
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
-from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net._cluster.transactions.manual import UNDECIDED
+from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import (
@@ -56,7 +58,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.log import VoteLog
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
-    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.model import AddressableReference, Key, NodeId
 
     Take: TypeAlias = Callable[[TransactionMessage | None], None]
 
@@ -226,6 +228,8 @@ class DurableParticipants(Openable):
             send=self._send,
             failed=lambda _: self._calls.end(),
         )
+        self._key_forms = KeyForms(node_id, sender, self._driver.tasks)
+        self._is_recovered = isinstance(self._log, MemoryVoteLog) and not self._log.writes  # nothing to recover
         self._warned: set[TransactionId] = set()
         self._calls = Replies()
         self._failures = KeyedLogRateLimiter()
@@ -255,6 +259,7 @@ class DurableParticipants(Openable):
         if stored.votes:
             _log.info("%s recovered %d in-doubt votes from its log", self.node_id, len(stored.votes))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
+        self._is_recovered = True
         _emit_recovered(self.node_id, stored.votes)
         return self
 
@@ -300,8 +305,13 @@ class DurableParticipants(Openable):
     def state(self, reference: AddressableReference) -> Any:
         """Return a copy of an actor's committed state.
 
-        Raises :class:`TransactionRefused` if its type is not registered, or if the node has lost its log.
+        Raises :class:`TransactionRefused` if its type is not registered, or if the node has lost its log. Raises
+        :class:`ConfigurationError` before the log has been opened.
         """
+        if not self._is_recovered:
+            raise ConfigurationError(
+                f"cannot read the state of {reference} before its log is open: enter the node with 'async with' first"
+            )
         if self._admission is not None:
             self._admission.check_log()
         return self._core.state(reference)
@@ -371,6 +381,39 @@ class DurableParticipants(Openable):
         answer = await self._carry_out(actor, Prepare(transaction_id, tuple(operations)))
         assert isinstance(answer, Vote)
         return answer.vote
+
+    def _other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
+        """Return the nodes to ask before a vote for an actor in text form; see :mod:`.key_forms`."""
+        return {} if actor in self._core._states else self._key_forms.other_homes(actor)  # noqa: SLF001 - not public
+
+    async def _prepare_at_home(
+        self,
+        actor: AddressableReference,
+        transaction_id: TransactionId,
+        operations: Sequence[TransactionOperation],
+        timeout: float,
+    ) -> TransactionVote:
+        """Do what :meth:`prepare` does, but vote no if another node has the actor under another form of its key."""
+        if self._admission is not None and not self._admission.verified:
+            await self._admission.wait_verified()  # until then the directory names no nodes
+        homes = self._other_homes(actor)
+        # A duplicate must get the same vote as the original.
+        if not homes or self._core.status(actor, transaction_id) is not None:
+            return await self.prepare(actor, transaction_id, operations)
+        self._check()
+        with self._key_forms.checking(actor):
+            objection = await self._key_forms.objection(actor, homes, timeout)
+            if objection is not None and self._core.status(actor, transaction_id) is None:
+                return objection
+            return await self.prepare(actor, transaction_id, operations)
+
+    def _usage(self, actor: AddressableReference) -> TransactionState:
+        """Return COMMITTED if the actor has a state on this node, PREPARED if it may get one, and otherwise UNKNOWN."""
+        core = self._core
+        if actor in core._states:  # noqa: SLF001 - not public
+            return TransactionState(StateKind.COMMITTED)
+        is_in_use = core._locks.holder(actor) is not None or self._key_forms.is_checking(actor)  # noqa: SLF001
+        return TransactionState(StateKind.PREPARED if is_in_use else StateKind.UNKNOWN)
 
     async def commit(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
         """Commit a transaction on an actor, and return once that is durable."""
@@ -465,6 +508,8 @@ class DurableParticipants(Openable):
     async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
         """Return a transaction's durable state at one actor, or None if the actor has no record of it."""
         self._check()
+        if transaction_id.id == NIL_UUID and not transaction_id.created_at:
+            return self._usage(as_text(actor))
         state = self._core.status(actor, transaction_id)
         await self._driver.sync()
         return state
@@ -508,7 +553,7 @@ class DurableParticipants(Openable):
         """Log a warning with a remedy, once, for a transaction that is unlikely to resolve by itself."""
         state = reply.state if isinstance(reply, StatusResponse) else None
         lost = state is not None and state.kind is StateKind.UNKNOWN
-        if identity in self._warned or not (lost or self._core.is_left_alone(identity)):
+        if identity in self._warned or state == UNDECIDED or not (lost or self._core.is_left_alone(identity)):
             return
         self._warned = {identity, *self._warned.intersection(self._core.doubtful)}
         _log.warning(
@@ -524,7 +569,7 @@ class DurableParticipants(Openable):
         """Log a failure to reach a coordinator."""
         now = anyio.current_time()
         if not isinstance(error, OrbitError):
-            reraise_fatal(error)
+            reraise_for_caller(error)
             level = self._failures.level(None, now, logging.ERROR)
             _log.log(level, "transaction sender %r failed", self._sender, exc_info=error)
             return
@@ -564,7 +609,7 @@ class DurableParticipant:
         self, transaction_id: TransactionId, operations: Sequence[TransactionOperation], timeout: float
     ) -> TransactionVote:
         """Prepare a transaction's operations. The vote is yes if the actor can be locked and accepts all of them."""
-        return await self._owner.prepare(self.reference, transaction_id, operations)
+        return await self._owner._prepare_at_home(self.reference, transaction_id, operations, timeout)  # noqa: SLF001
 
     async def commit(self, transaction_id: TransactionId) -> None:
         """Commit a transaction: the state that it prepared becomes the actor's state.

@@ -14,13 +14,13 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
 from orbit_net._base.aio.gather import drain
-from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.contracts import Method, check_awaitable, implements
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
-from orbit_net._cluster.transactions.authorization import TransactionGate, checked, targets_of
+from orbit_net._cluster.transactions.authorization import TransactionGate, checked, state_for_participant, targets_of
 from orbit_net._cluster.transactions.batch_service import ExchangeService
 from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant
 from orbit_net._cluster.transactions.convert import (
@@ -36,7 +36,6 @@ from orbit_net._cluster.transactions.core.messages import (
     Prepare,
     QueryStatus,
     Read,
-    StateKind,
     StatusResponse,
     TransactionState,
     TransactionVote,
@@ -49,7 +48,6 @@ from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
     coordinator_of,
     for_each,
-    is_by_hand,
 )
 from orbit_net.errors import InvocationFailed, OrbitError, TransactionRefused
 from orbit_net.proto.orbit.transactions import (
@@ -304,7 +302,7 @@ class TransactionService(TransactionServiceBase):
         except (TransactionRefused, InvocationFailed) as refusal:  # only these messages are safe to send to the peer
             error = str(refusal) or "refused"
         except BaseException as raised:  # noqa: BLE001 - a participant may raise anything; the details stay in the log
-            reraise_fatal(raised)
+            reraise_for_caller(raised)
             if self._serving:  # otherwise the cause was already logged once
                 _log.error("participant %s failed to process %s", target, type(message).__name__, exc_info=True)
             error = f"{target} failed"
@@ -340,9 +338,8 @@ class TransactionService(TransactionServiceBase):
                 await self._coordinator().receive(message, sender)
                 return None
             case QueryStatus() if self._is_for_coordinator(target, message):
-                if is_by_hand(self._sender, identity):
-                    return StatusResponse(identity, TransactionState(StateKind.PREPARING))
-                return StatusResponse(identity, await self._coordinator().get_transaction_state(identity))
+                reported = await state_for_participant(self._coordinator(), self._sender, identity)
+                return StatusResponse(identity, reported)
             case QueryStatus():
                 state = await self._participant(target).get_transaction_state(identity)
                 if state is None:
@@ -406,7 +403,7 @@ class TransactionService(TransactionServiceBase):
             level = self._unreached.level(node, anyio.current_time())
             _log.log(level, "failed to send %s to %s: %r", type(reply).__name__, node, error)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
-            reraise_fatal(error)
+            reraise_for_caller(error)
             _log.error("transaction sender %r failed", sender, exc_info=True)
 
     def _participant(self, target: AddressableReference) -> TransactionParticipant:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Self
 from uuid import UUID, uuid4
 
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
 
 
 _UUID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
+NIL_UUID: Final = "00000000-0000-0000-0000-000000000000"
+"""The ID of no transaction; see :mod:`.key_forms`."""
+_MARK_START: Final = 24
+"""The position of a UUID's last group, whose 48 bits mark the transactions of a decision log."""
 _INT64: Final = 1 << 63
 _UINT64: Final = 1 << 64
 
@@ -111,6 +116,26 @@ class TransactionId(Hashed):
 
     def __str__(self) -> str:
         return f"{self.id}@{self.coordinator}"
+
+
+def marked_uuid(log_id: int, random: Random | None) -> str:
+    """Return a new UUID that :func:`is_marked` recognises as belonging to this decision log.
+
+    Orbit-RS participants omit the log ID from their messages. The mark still distinguishes the log's transactions from
+    those that a program coordinates manually. It is a hash, so it does not reveal the log ID.
+    """
+    uuid = uuid4() if random is None else UUID(int=random.getrandbits(128), version=4)
+    start = str(uuid)[:_MARK_START]
+    return start + _mark(start, log_id)
+
+
+def is_marked(uuid: str, log_id: int) -> bool:
+    """Return whether :func:`marked_uuid` has returned a UUID for this decision log."""
+    return uuid[_MARK_START:] == _mark(uuid[:_MARK_START], log_id)
+
+
+def _mark(start: str, log_id: int) -> str:
+    return blake2b(f"{start}{log_id}".encode(), digest_size=6).hexdigest()
 
 
 def as_text(reference: AddressableReference) -> AddressableReference:

@@ -10,7 +10,7 @@ from orbit_net.errors import TransactionRefused
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.proto.orbit.transactions import TransactionStateProtoStateType, TransactionVoteProtoVoteType
 from orbit_net.server import Server
-from orbit_net.transactions import TransactionId, TransactionNode, TransactionOperation
+from orbit_net.transactions import TransactionNode, TransactionOperation
 from support.orbit_rs import OrbitRsNode
 from support.settle import until
 from support.txnet import BankAccount, account
@@ -140,7 +140,8 @@ async def test_operator_can_resolve_a_transaction_whose_coordinator_is_unreachab
 
 async def test_operator_cannot_override_the_decision_of_a_reachable_coordinator():
     async with bank("b") as coordinator, bank("a", Ours("b", coordinator.target)) as a:
-        identity = TransactionId.generate(NodeId("b"))
+        identity = await coordinator.coordinator.begin_transaction()
+        await coordinator.coordinator.abort_transaction(identity)
         operation = TransactionOperation("1", account("a"), "debit", {"amount": 30})
         await a.participants.prepare(account("a"), identity, [operation])
         with pytest.raises(TransactionRefused, match="ABORTED"):

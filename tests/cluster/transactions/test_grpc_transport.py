@@ -387,7 +387,7 @@ async def test_send_timeout_is_propagated_as_the_call_deadline():
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_broadcast_warns_once_only_if_it_reaches_no_target(caplog):
+async def test_broadcast_warns_once_for_each_kind_of_failure(caplog):
     async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
         some = await sender.broadcast_message([actor("a"), actor("gone")], Commit(ID))
         assert not some.reached_nobody
@@ -396,7 +396,9 @@ async def test_broadcast_warns_once_only_if_it_reaches_no_target(caplog):
         with pytest.raises(NetworkError):
             some.raise_for_failures()
         assert raised.value.__notes__ == [str(some)]
-        assert not [record for record in caplog.records if record.levelname == "WARNING"]
+        [warning] = [record for record in caplog.records if record.levelname == "WARNING"]
+        assert "1 of 2 delivered" in warning.getMessage()
+        caplog.clear()
         none = await sender.broadcast_message([actor("gone"), actor("nowhere")], Commit(ID))
         assert none.reached_nobody
         assert str(none).startswith("0 of 2 delivered; Account-gone/1: ")

@@ -20,15 +20,23 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.commits import RETAINED, first_number
 from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.messages import Abort, StateKind, TransactionState, VoteKind
-from orbit_net._cluster.transactions.core.records import Decided, DecisionRecord, Failed, Finished, stored_decisions
+from orbit_net._cluster.transactions.core.records import (
+    Decided,
+    DecisionRecord,
+    Failed,
+    Finished,
+    history_of,
+    stored_decisions,
+)
 from orbit_net._cluster.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from orbit_net._cluster.feature_settings import TransactionConfig
     from orbit_net._cluster.transactions.core.effects import News
@@ -87,10 +95,10 @@ CoordinatorEffects: TypeAlias = Effects[DecisionRecord]
 _SUPERSEDED: Final = 256
 """Stale timers that may accumulate, in addition to one per transaction, before the heap is rebuilt."""
 _UNDECIDED: Final = (Phase.ACTIVE, Phase.QUEUED, Phase.PREPARING)
-_NUMBERS: Final = 40
-"""Bits of the transaction numbers reserved for each opening of the log: a million per second for twelve days."""
-_RETAINED: Final = 1_000
-"""Finished transactions that are retained for status queries."""
+
+PRESUMED_ABORTED: Final = TransactionState(StateKind.ABORTED, "the coordinator does not know it: presumed aborted")
+FORGOTTEN: Final = TransactionState(StateKind.UNKNOWN, "the coordinator no longer retains the outcome")
+"""What an application gets instead of a presumed abort, if the transaction may be an old commit."""
 
 
 @set_module("orbit_net.transactions")
@@ -114,6 +122,10 @@ class CoordinatorCore:
         self._order = count()
         self._numbers = count(1)
         self._queues = ActorQueues()
+        self._horizon = 0
+        """The number from which every commit of this log is in ``transactions`` or ``ended``."""
+        self._describe: Callable[[TransactionId, list[AddressableReference]], str] = _listed
+        """Names the participants whose votes are missing."""
 
     # --- application requests --------------------------------------------------------------------
 
@@ -258,6 +270,19 @@ class CoordinatorCore:
 
         The abort is ``retryable`` if the participant may be reachable later, as after a restart.
         """
+        text = f"failed to reach {participant}: {reason}"
+        return self._veto(transaction_id, participant, text, now, retryable=retryable)
+
+    def _veto(
+        self,
+        transaction_id: TransactionId,
+        participant: AddressableReference,
+        reason: str,
+        now: float,
+        *,
+        retryable: bool,
+    ) -> CoordinatorEffects:
+        """Abort a transaction whose Prepare has failed for a participant, unless its vote has arrived."""
         transaction = self._find(transaction_id)
         if transaction is None or transaction.phase is not Phase.PREPARING:
             return Effects()
@@ -265,7 +290,7 @@ class CoordinatorCore:
         if as_text(participant) not in transaction.waiting:
             return Effects()
         transaction.retryable = retryable
-        return self._abort(transaction, Event.VETOED, f"failed to reach {participant}: {reason}", now)
+        return self._abort(transaction, Event.VETOED, reason, now)
 
     def status(self, transaction_id: TransactionId) -> TransactionState:
         """Return the state of a transaction, for a participant's status query.
@@ -278,9 +303,13 @@ class CoordinatorCore:
         transaction = self.get(transaction_id)
         if self._is_lost(transaction_id):
             return TransactionState(StateKind.UNKNOWN, "the coordinator no longer has the log of this transaction")
-        if transaction is None:
-            return TransactionState(StateKind.ABORTED, "the coordinator does not know it: presumed aborted")
-        return transaction.state
+        return PRESUMED_ABORTED if transaction is None else transaction.state
+
+    def _outcome(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the state of a transaction for an application, for which an abort must be certain."""
+        state = self.status(transaction_id)
+        is_covered = transaction_id.log_id and transaction_id.number >= self._horizon
+        return FORGOTTEN if state is PRESUMED_ABORTED and not is_covered else state
 
     def get(self, transaction_id: TransactionId) -> Transaction | None:
         """Return an unfinished or recently finished transaction, or None."""
@@ -331,7 +360,8 @@ class CoordinatorCore:
             return f"it was not committed within {self.config.idle_timeout:g} s"
         if transaction.phase is Phase.QUEUED:
             return f"timed out after {self.config.lock_timeout:g} s waiting for other transactions on its actors"
-        silent = ", ".join(str(name) for name in transaction.waiting if name not in transaction.uncertain)
+        missing = [actor for name, actor in transaction.waiting.items() if name not in transaction.uncertain]
+        silent = self._describe(transaction.id, missing)
         uncertain = ", ".join(str(name) for name in transaction.waiting if name in transaction.uncertain)
         causes = silent and f"no vote from {silent}", uncertain and f"only UNCERTAIN votes from {uncertain}"
         return f"{' and '.join(filter(None, causes))} within {transaction.timeout:g} s"
@@ -341,7 +371,13 @@ class CoordinatorCore:
         """After a restart, load the logged commit decisions that are not yet acknowledged, and resend them."""
         stored = stored_decisions(stored)
         self.log_id = stored.log_id
-        self._numbers = count((stored.opened << _NUMBERS) + 1)
+        self._numbers = count(first_number(stored.opened))
+        history = history_of(stored)
+        self._horizon = first_number(stored.opened) if history.horizon is None else history.horizon
+        for identity in history.commits:
+            transaction = Transaction(identity, timeout=0.0, deadline=now, now=now)
+            transaction.phase = Phase.COMMITTED
+            self._remember(transaction)
         messages = []
         for record in stored.decisions:
             # No operations are needed: only the decision remains to be delivered.
@@ -404,8 +440,10 @@ class CoordinatorCore:
         transaction.operations.clear()
         transaction.states = {}
         self.ended[transaction.id] = transaction
-        if len(self.ended) > _RETAINED:
-            self.ended.popitem(last=False)
+        if len(self.ended) > RETAINED:
+            identity, evicted = self.ended.popitem(last=False)
+            if evicted.phase is Phase.COMMITTED and identity.number >= self._horizon:
+                self._horizon = identity.number + 1
 
     # --- sending ---------------------------------------------------------------------------------
 
@@ -474,3 +512,7 @@ class CoordinatorCore:
 
     def __repr__(self) -> str:
         return f"<CoordinatorCore {self.node}, {len(self.transactions)} transactions>"
+
+
+def _listed(transaction_id: TransactionId, actors: list[AddressableReference]) -> str:
+    return ", ".join(map(str, actors))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
 
 from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
@@ -104,6 +104,19 @@ class Known:
 KeptRecord: TypeAlias = VoteRecord | Kept | Known
 
 
+@dataclass(frozen=True, slots=True)
+class LogHistory:
+    """The finished transactions that a decision log can still report; see :mod:`.commits`.
+
+    Without a ``horizon``, any commit of an earlier opening may be missing. ``is_migrated`` is whether this opening has
+    converted a log of format 1.
+    """
+
+    commits: Sequence[TransactionId] = ()
+    horizon: int | None = None
+    is_migrated: bool = False
+
+
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True)
 class StoredDecisions:
@@ -117,6 +130,8 @@ class StoredDecisions:
     opened: int = 1
     decisions: Sequence[Decided | Failed] = ()
 
+    _history: ClassVar[LogHistory] = LogHistory()  # no argument: only the built-in logs set it, by with_history()
+
     # Also readable as a sequence of decisions, for callers that expect a list from DecisionLog.load().
 
     def __len__(self) -> int:
@@ -127,6 +142,17 @@ class StoredDecisions:
 
     def __iter__(self) -> Iterator[Decided | Failed]:
         return iter(self.decisions)
+
+
+def with_history(stored: StoredDecisions, history: LogHistory) -> StoredDecisions:
+    """Attach a log's history to its contents, and return those."""
+    object.__setattr__(stored, "_history", history)
+    return stored
+
+
+def history_of(stored: StoredDecisions) -> LogHistory:
+    """Return the history of a built-in log, or an empty one."""
+    return stored._history  # noqa: SLF001 - not public
 
 
 def stored_decisions(loaded: StoredDecisions | Iterable[Decided | Failed]) -> StoredDecisions:

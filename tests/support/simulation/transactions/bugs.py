@@ -58,7 +58,7 @@ BUGS = {
         seed=7,
     ),
     "an unknown transaction is presumed to be committed": Bug(
-        CoordinatorCore, "status", "StateKind.ABORTED,", "StateKind.COMMITTED,"
+        CoordinatorCore, "status", "PRESUMED_ABORTED", "TransactionState(StateKind.COMMITTED)"
     ),
     "a new log says that what it does not know is aborted": Bug(
         CoordinatorCore, "_is_lost", "transaction_id.log_id not in (0, self.log_id)", "False", seed=4
@@ -71,7 +71,7 @@ BUGS = {
         CoordinatorCore, "_next", "for turn in turns", "for turn in [*turns][:0]"
     ),
     "numbers begin anew with each start": Bug(
-        CoordinatorCore, "recover", "count((stored.opened << _NUMBERS) + 1)", "count(1)"
+        CoordinatorCore, "recover", "count(first_number(stored.opened))", "count(1)"
     ),
     "room is made by forgetting what is decided": Bug(
         CoordinatorCore, "_make_room", "if transaction.phase is Phase.ABORTING:", "if True:"

@@ -1,0 +1,48 @@
+"""The file ``.node.json``, which names the node that first used a transaction folder.
+
+The participants' log does not say whose it is. With another node's folder, a node serves its own participants in their
+initial state. A different name is only a warning, because a node may be renamed and keep its folder. Earlier releases
+ignore the file, since its name starts with a dot.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._base.log.escape import quoted
+from orbit_net._base.permissions import FILE
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from orbit_net.model import NodeId
+
+
+_NAME: Final = ".node.json"
+_FORMAT: Final = 1
+
+_log = logging.getLogger("orbit_net.transactions")
+
+
+def check_owner(folder: Path, node_id: NodeId) -> None:
+    """Log a warning if the folder has another node's name, or give it this node's if it has none. Blocks."""
+    path = folder / _NAME
+    try:
+        owner = json.loads(path.read_bytes())["node"]
+    except (OSError, ValueError, LookupError, TypeError):
+        with suppress(OSError):  # the logs report a folder that is not writable
+            path.touch(FILE)
+            path.write_bytes(json.dumps({"format": _FORMAT, "node": str(node_id)}).encode())
+        return
+    if owner != str(node_id):
+        _log.warning(
+            "%s has opened %s, which holds the transaction logs of the node %s. Check the path; if that node was "
+            "renamed, delete %s",
+            node_id,
+            folder,
+            quoted(owner),
+            path,
+        )

@@ -1,0 +1,138 @@
+"""Keeps one participant from getting a state on two nodes, when a program writes its key in several forms.
+
+Transactions carry a key as text, so ``Int64Key(7)``, ``Int32Key(7)`` and ``StringKey("7")`` are one participant. The
+built-in directories hash the type of the key too, and so may name a different node for each form. That cannot change,
+because it is where existing states are stored.
+
+So before a node votes for such a participant while it has no state of it, it asks the nodes of the other forms, and
+votes no if one of them has the participant. A node marks the participant as in use before it asks. Of two concurrent
+first uses, at least one therefore sees the other.
+
+The question is a status query for the nil UUID. Earlier releases reject it like that for any unknown transaction. A
+node that does not answer counts as not having the participant, so that its outage fails no transactions of other nodes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import anyio
+
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._cluster.model.key import forms_of
+from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionVote
+from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
+from orbit_net._rpc.deadline import detached
+from orbit_net.model import AddressableReference, NodeId
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.transactions.transport import TransactionMessageSender
+    from orbit_net.model import Key
+
+
+_TIMEOUT: Final = 1.0
+"""Seconds to wait for the other nodes: the most that a hung node delays the first transaction of a participant."""
+
+
+@dataclass(slots=True)
+class _Batch:
+    """The participants about which one request asks a node, and their states there."""
+
+    states: dict[AddressableReference, StateKind | None] = field(default_factory=dict)
+    done: anyio.Event = field(default_factory=anyio.Event)
+
+
+class KeyForms:
+    """Checks the first use of participants on one node, through ``sender`` and in ``tasks``."""
+
+    def __init__(self, node_id: NodeId, sender: TransactionMessageSender | None, tasks: TaskOwner) -> None:
+        self._node_id = node_id
+        self._sender = sender
+        self._tasks = tasks
+        self._checking: Counter[AddressableReference] = Counter()
+        self._batches: dict[NodeId, _Batch] = {}
+
+    def other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
+        """Return the other nodes that the directory names for forms of an actor's key, each with such a form."""
+        forms = forms_of(str(actor.key))
+        if len(forms) == 1:
+            return {}
+        # Only this method is known to have no effects. A program's own resolver is not asked about made-up keys.
+        resolver = getattr(self._sender, "resolver", None)
+        owner_of: Callable[[AddressableReference], object] | None = getattr(resolver, "cached_owner", None)
+        if owner_of is None:
+            return {}
+        homes: dict[NodeId, Key] = {}
+        for key in forms:
+            with suppress(Exception):  # a placement function may support only the form that its program uses
+                owner = owner_of(AddressableReference(actor.addressable_type, key))
+                if isinstance(owner, NodeId):
+                    homes.setdefault(owner, key)
+        # If no form leads here, the program has chosen the node itself.
+        return {} if homes.pop(self._node_id, None) is None else homes
+
+    def is_checking(self, actor: AddressableReference) -> bool:
+        """Return whether this node is about to vote for an actor of which it has no state."""
+        return actor in self._checking
+
+    @contextmanager
+    def checking(self, actor: AddressableReference) -> Iterator[None]:
+        """Mark an actor as in use. The block must contain both :meth:`objection` and the vote."""
+        self._checking[actor] += 1
+        try:
+            yield
+        finally:
+            self._checking[actor] -= 1
+            if not self._checking[actor]:
+                del self._checking[actor]
+
+    async def objection(
+        self, actor: AddressableReference, homes: dict[NodeId, Key], vote_timeout: float
+    ) -> TransactionVote | None:
+        """Return a no vote if one of ``homes`` has the actor, or None."""
+        batches = {node: self._enqueue(node, actor) for node in homes}
+        with anyio.move_on_after(min(_TIMEOUT, vote_timeout / 2)):
+            for batch in batches.values():
+                await batch.done.wait()
+        for node, batch in batches.items():
+            state = batch.states[actor]
+            if state in (StateKind.COMMITTED, StateKind.PREPARED):
+                reason = (
+                    f"{actor} is stored on {node}, where the key {homes[node]!r} leads, but this transaction uses "
+                    f"another type of key, which leads to {self._node_id}. Use one type of key for each participant"
+                )
+                return TransactionVote.no(reason, retryable=state is StateKind.PREPARED)
+        return None
+
+    def _enqueue(self, node: NodeId, actor: AddressableReference) -> _Batch:
+        batch = self._batches.get(node)
+        if batch is None:
+            batch = self._batches[node] = _Batch()
+            self._tasks.start_soon(self._ask, node)
+        batch.states[actor] = None
+        return batch
+
+    async def _ask(self, node: NodeId) -> None:
+        """Send one request for the actors that were enqueued before this task started."""
+        assert self._sender is not None
+        batch = self._batches.pop(node)
+        query = QueryStatus(TransactionId(NIL_UUID, self._node_id, 0))
+        try:
+            with detached():  # the request serves other calls too
+                result = await self._sender.broadcast_message(list(batch.states), query, node=node, timeout=_TIMEOUT)
+            for actor, delivery in result.deliveries.items():
+                if isinstance(delivery.reply, StatusResponse):
+                    batch.states[actor] = delivery.reply.state.kind
+        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
+            reraise_fatal(error)
+        finally:
+            batch.done.set()
+
+    def __repr__(self) -> str:
+        return f"<KeyForms of {self._node_id}, checking {len(self._checking)}>"
