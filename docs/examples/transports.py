@@ -76,9 +76,15 @@ async def main() -> None:
         sender: orbit.GrpcTransactionMessageSender = banks[NODES[0]].sender
         transaction = orbit.TransactionId.new(NODES[0])
         debit = orbit.TransactionOperation("op-1", ANN, "debit", 30)
-        for step in (orbit.Prepare(transaction, (debit,)), orbit.Commit(transaction)):
-            response = await sender.send_message(ANN, step)
-            print("transaction:", type(step).__name__, "->", type(response).__name__)
+        decision: orbit.Commit | orbit.Abort = orbit.Abort(transaction, "the account did not vote yes")
+        try:
+            vote = await sender.send_message(ANN, orbit.Prepare(transaction, (debit,)))
+            print("transaction: Prepare ->", type(vote).__name__)
+            if isinstance(vote, orbit.Vote) and vote.vote.kind is orbit.VoteKind.YES:
+                decision = orbit.Commit(transaction)
+        finally:  # the account stays locked until it gets the decision
+            response = await sender.send_message(ANN, decision)
+        print("transaction:", type(decision).__name__, "->", type(response).__name__)
 
         # Raft: the nodes elect a leader, which replicates a command.
         for node, raft in rafts.items():
