@@ -104,6 +104,8 @@ class ServerContext:
     """The status for a request message that cannot be decompressed or decoded."""
     is_json: bool = False
     """Whether the codec is that of a web client's JSON."""
+    health: list[Any] = field(default_factory=list)
+    """The server's health services, each a ``HealthReporter``."""
     stalls: StallBudget = field(default_factory=StallBudget)
     skipped_handlers: LogRateLimiter = field(default_factory=lambda: LogRateLimiter(OUTAGE))
     """Limits the warnings about interceptors that neither continue a streaming call nor answer it."""

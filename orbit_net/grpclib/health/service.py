@@ -68,6 +68,11 @@ class Health(GrpcHealthService):
         for name, checks in self._checks.items():
             self._known.set(name, _status_of(checks))
 
+    def _shared_status(self, service: str) -> ServingStatus | None:
+        # The checks run only for this service's own clients, so they may never have a result.
+        status = self._known.get(service)
+        return None if status is ServingStatus.UNKNOWN else status
+
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
         """Run those of a service's health checks whose cached result has expired, and return its serving status."""
         for check in self._checks.get(request.service, ()):

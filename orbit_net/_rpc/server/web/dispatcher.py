@@ -121,7 +121,6 @@ class Dispatcher:
         self._limits = context.settings
         self._receive_limit = context.settings.receive_limit
         self._handlers = handlers
-        self._services = services
         self._cors = Cors(settings)
         self._hosts = HostCheck(settings.allowed_hosts, has_interceptors=context.chain is not None)
         warn_of_unused(settings)
@@ -264,14 +263,22 @@ class Dispatcher:
 
     def _health(self, exchange: Exchange) -> None:
         name = _query(exchange.request).get("service", "")
-        check = next((each.__health__ for each in self._services if hasattr(each, "__health__")), None)
-        status = (None if name else "SERVING") if check is None else check(name)
+        status = self._health_status(name)
         if status is None:
             raise HttpError(404, Status.NOT_FOUND, f"the service {name[:256]!r} is not registered")
         if self._context.drain.started:
             status = "NOT_SERVING"
         http_status = 200 if status == "SERVING" else 503
         self.answer(exchange, http_status, _TEXT, f"{status}\n".encode(), [(b"cache-control", b"no-store")])
+
+    def _health_status(self, name: str) -> str | None:
+        """Return the name of a service's status, or None if it is not registered."""
+        reporters = self._context.health
+        if not reporters:
+            return None if name else "SERVING"
+        reporter = max(reporters, key=lambda each: each._serves_grpc_health)  # noqa: SLF001 - not public
+        status = reporter._health_among(reporters).get(name)  # noqa: SLF001
+        return None if status is None else str(status.name)
 
     # --- REST routes ---
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import anyio
 
@@ -12,7 +13,7 @@ from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Mapping
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 
     from orbit_net._base.aio.backend import EventLoop
 
@@ -57,7 +58,12 @@ class HealthRegistry:
         return self._statuses.get(service)
 
     def set(self, service: str, status: ServingStatus) -> None:
-        """Set a service's health status and notify its watchers. Ignored after :meth:`shut_down`."""
+        """Set a service's health status and notify its watchers. Ignored after :meth:`shut_down`.
+
+        True and False stand for SERVING and NOT_SERVING.
+        """
+        if cast("object", status) is False:  # it equals UNKNOWN, while True equals SERVING
+            status = ServingStatus.NOT_SERVING
         # gRPC health checking: no service recovers after a shutdown, even if a late task sets it.
         notice_fork()
         with _changing:
@@ -97,22 +103,13 @@ class HealthRegistry:
         The callback ``until`` is checked after each change and after :meth:`wake`. Once it returns true, the generator
         yields NOT_SERVING and ends. To stop earlier, close the generator with :func:`contextlib.aclosing`.
         """
-        last: ServingStatus | None = None
-        while True:
-            changed = self._next_change()  # first, because another thread may change what is read below
-            over = until()
-            status = self._statuses.get(service, ServingStatus.SERVICE_UNKNOWN)
-            status = ServingStatus.NOT_SERVING if over else status
-            if status is not last:
-                last = status
+        changes = watch_status(lambda: self._statuses.get(service), self._next_change, until)
+        async with aclosing(changes):
+            async for status in changes:
                 yield status
-                continue  # it may have changed while the consumer was busy
-            if over:
-                return
-            await changed.wait()
 
-    def _next_change(self) -> anyio.Event:
-        """Return the event that the next :meth:`wake` sets for all watchers on the running event loop."""
+    def _next_change(self) -> Callable[[], Awaitable[None]]:
+        """Return a function that waits for the first :meth:`wake` from now on, on the running event loop."""
         here = current_backend()
         notice_fork()
         with _changing:
@@ -120,8 +117,30 @@ class HealthRegistry:
             if changed is None:
                 self._events = {loop: event for loop, event in self._events.items() if not loop.has_ended()}
                 changed = self._events[here] = anyio.Event()
-        return changed
+        return changed.wait
 
     def __repr__(self) -> str:
         shown = ", ".join(f"{name or 'overall'} {status.name}" for name, status in self.statuses.items())
         return f"<HealthRegistry {shown}{', shut down' if self._shut_down else ''}>"
+
+
+async def watch_status(
+    read: Callable[[], ServingStatus | None],
+    next_change: Callable[[], Callable[[], Awaitable[None]]],
+    until: Callable[[], bool],
+) -> AsyncGenerator[ServingStatus, None]:
+    """Yield ``read()`` now and whenever it has changed, as :meth:`HealthRegistry.watch` describes."""
+    last: ServingStatus | None = None
+    while True:
+        changed = next_change()  # first, because another thread may change what is read below
+        over = until()
+        status = ServingStatus.NOT_SERVING if over else read()
+        if status is None:
+            status = ServingStatus.SERVICE_UNKNOWN
+        if status is not last:
+            last = status
+            yield status
+            continue  # it may have changed while the consumer was busy
+        if over:
+            return
+        await changed()

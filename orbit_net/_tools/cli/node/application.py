@@ -116,6 +116,13 @@ def _own_server(server: Server, web: WebSettings | None) -> Server:
     return server
 
 
+class _AddedHealthService(GrpcHealthService):
+    """The health service that the command adds. It agrees with the application's ``OrbitHealthService``, if any."""
+
+    def _has_given_registry(self) -> bool:
+        return False
+
+
 def _server_of(found: Any, web: WebSettings | None) -> Server:
     services, actors = _classify(found)
     if actors:
@@ -127,7 +134,7 @@ def _server_of(found: Any, web: WebSettings | None) -> Server:
     registry = HealthRegistry()
     for name in service_names(services):
         registry.set(name, ServingStatus.SERVING)
-    served = [*services, GrpcHealthService(registry)]
+    served = [*services, _AddedHealthService(registry)]
     return Server([*served, Reflection(served)], web=web or False)
 
 
