@@ -10,7 +10,7 @@ from orbit_net._cluster.actors.hosting.actor_server import ActorServer
 from orbit_net._cluster.actors.links.link import Link
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
-from orbit_net._cluster.actors.routing.connection_service import Invoke, OrbitConnectionService
+from orbit_net._cluster.actors.routing.connection_service import Invoke, OrbitConnectionService, current_message
 from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ __all__ = [
     "LinkSettings",
     "OrbitConnectionService",
     "current_invocation",
+    "current_message",
     "idempotent",
     "reentrant",
     "stored_as",

@@ -13,7 +13,7 @@ from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
 from orbit_net.directory import NodeResolver
 from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
 from orbit_net.health import OrbitHealthService, ServingStatus
-from orbit_net.messaging import OrbitConnectionService
+from orbit_net.messaging import OrbitConnectionService, current_message
 from orbit_net.model import (
     AddressableLease,
     AddressableReference,
@@ -134,6 +134,7 @@ __all__ = [
     "VoteRequest",
     "VoteResponse",
     "convert_message_to_proto",
+    "current_message",
     "start_raft_server",
 ]
 

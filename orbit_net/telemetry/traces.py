@@ -32,12 +32,13 @@ if TYPE_CHECKING:
 
 __all__ = ["Traces"]
 
+_INVOCATIONS: Final = "/orbit.shared.ConnectionService/OpenStream"
 _SHARED: Final = frozenset(
     {
         "/etcdserverpb.Lease/LeaseKeepAlive",
         "/etcdserverpb.Watch/Watch",
         "/orbit.consensus.RaftConsensus/Exchange",
-        "/orbit.shared.ConnectionService/OpenStream",
+        _INVOCATIONS,
         "/orbit.transactions.TransactionExchange/Exchange",
     }
 )
@@ -179,6 +180,8 @@ class Traces:
     def _begin(self, call: CallRecord) -> None:
         """Start a call's span. An unsampled call only gets its context and headers."""
         if call.method in _SHARED:
+            if call.method == _INVOCATIONS and call.side == "client":
+                self._add_context(call)
             return
         if call.side == "client":
             parent = get_current()
@@ -200,6 +203,12 @@ class Traces:
                 self._record(call, span, context, name)
         # It stays current for as long as there is the context of the handler, which is its own.
         attach(context)
+
+    def _add_context(self, call: CallRecord) -> None:
+        """Send the current context without a span, for the invocations of a stream that carry none of their own."""
+        fields = self.fields.write(get_current())
+        if fields:
+            call.added = [*call.added, *fields] if call.added else fields
 
     def _start(self, prefix: str, call: CallRecord, parent: Context, kind: SpanKind) -> tuple[Span, str]:
         name, attributes = self._describe(call)

@@ -66,7 +66,7 @@ _SECTIONS = {
         _MAIN: "Actor connect ClusterClient ActorProxy ActorRef current_invocation CurrentInvocation",
         "Decorators": "transactional idempotent reentrant stored_as",
         "Hosting": "ActorNode ActorSettings ActorServer Invoke",
-        "Links between nodes": "Link* OrbitConnectionService",
+        "Links between nodes": "Link* OrbitConnectionService current_message",
     },
     "transactions": {
         _MAIN: "TransactionNode TransactionCoordinator OpenTransaction Behaviour TransactionOperation *Attempt*",

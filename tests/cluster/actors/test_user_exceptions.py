@@ -222,7 +222,7 @@ async def test_exception_in_the_invoke_callback_fails_only_that_invocation(name,
         return 5
 
     def plain(request):
-        return '"fine"' if request.method == "bad" else invoke(request)
+        return 5 if request.method == "bad" else invoke(request)
 
     async def ask(channel):
         for number in (0 if name == "refusal" else 1,) * 2:

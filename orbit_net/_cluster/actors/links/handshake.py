@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 DRAINED: Final = "orbit-stream"
-"""The trailer by which a node confirms that it has answered every message that it read from the stream."""
+"""The trailer by which a node confirms that no request of the stream has run without getting a response."""
 
 STAYS: Final = "orbit-node-stays"
 """A trailer beside that one: the node keeps its actors, so peers must not place them elsewhere."""
@@ -30,7 +30,7 @@ STAYS: Final = "orbit-node-stays"
 INTRODUCES: Final = "introduces"
 """That key's value in the response headers, which announces that the node will answer the handshake."""
 
-_HANDSHAKE_ID: Final = 0
+HANDSHAKE_ID: Final = 0
 """The message ID of the handshake. A link's requests start at 1."""
 
 _CACHE_SIZE: Final = 4_096
@@ -87,7 +87,7 @@ class Handshake:
         if self.unidentified:
             await stream.send_request()
             return
-        await stream.send_message(MessageConverter.to_proto(Message(_HANDSHAKE_ID, InfoRequest(), self._source)))
+        await stream.send_message(MessageConverter.to_proto(Message(HANDSHAKE_ID, InfoRequest(), self._source)))
         if self._mode == "required" or await self._introduces(stream):
             self._on_answer(await stream.recv_message())
             return
@@ -130,7 +130,7 @@ class Handshake:
 
         Raises :class:`ConnectError` if it shows that the peer is a different node.
         """
-        if message.message_id != _HANDSHAKE_ID or self._mode != "tried":
+        if message.message_id != HANDSHAKE_ID or self._mode != "tried":
             return
         try:
             content = opened(message).content

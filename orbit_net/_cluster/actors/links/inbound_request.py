@@ -30,12 +30,13 @@ class Received:
 
     __slots__ = (
         "_answered",
-        "_withdrawn",
+        "_expired",
         "allowance",
         "attempts",
         "call_variables",
         "client",
         "is_relayed",
+        "is_withdrawn",
         "keeper",
         "lease",
         "message_id",
@@ -47,7 +48,7 @@ class Received:
 
     def __init__(self, session: Session, message_id: int, attempts: int) -> None:
         self.session = session
-        self._answered = self._withdrawn = self.is_relayed = False
+        self._answered = self.is_withdrawn = self._expired = self.is_relayed = False
         self.message_id = message_id
         self.source: NodeId | None = None
         self.attempts = attempts
@@ -69,9 +70,18 @@ class Received:
         if not self._answered:
             self._answered = True
             self.session.answer(self, content, source)
-        elif self._withdrawn:
-            self._withdrawn = False
+        elif self.is_withdrawn:
+            self.is_withdrawn = False
             self.session.free(self)
+        elif self._expired:
+            self._expired = False
+            self.session.end_overdue(self)
+
+    def expire(self) -> None:
+        """Respond that the method is still running at the deadline. It must still be released."""
+        if self.wanted:
+            self._answered = self._expired = True
+            self.session.answer_overdue(self)
 
     def withdraw(self) -> bool:
         """Record that the peer has cancelled the request, and return whether it was pending. It must still be
@@ -79,7 +89,7 @@ class Received:
         """
         if self._answered:
             return False
-        self._answered = self._withdrawn = True
+        self._answered = self.is_withdrawn = True
         # Release a client's request now, since it may have no deadline. A node's request is skipped when its turn
         # comes, but the host of a forwarded one has to be notified for that.
         if (self.client is not None or self.is_relayed) and self.keeper is not None:

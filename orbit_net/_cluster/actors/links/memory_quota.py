@@ -88,10 +88,13 @@ _NODE: Final = 3
 _STREAM: Final = 4
 """One stream may hold four fifths of its peer's share, which leaves some for the peer's other streams."""
 
-_VALUES: Final = 3
-"""Responses may use three times a peer's share, because their methods have already run."""
+_STALLED: Final = 8
+"""The responses of peers that have stopped reading may keep an eighth of the quota: 64 MiB."""
 
-_MIN_SHARE: Final = 65_536
+_MAX_RESPONSES: Final = 1_073_741_824
+"""The least limit on all unsent responses: 1 GiB, which holds 256 results of the default ``max_message``."""
+
+MIN_SHARE: Final = 65_536
 """Bytes that every peer may hold, however little is free. The connection limit bounds the total."""
 
 
@@ -100,16 +103,32 @@ class Budget:
 
     Each peer may hold a fraction of what is free, so a greedy peer always leaves capacity for later ones (Choudhury and
     Hahne, *Dynamic queue length thresholds for shared-memory packet switches*, 1998).
+
+    Unsent responses are counted separately, so a peer that does not read them takes nothing from the requests of other
+    streams. :mod:`.backlog` has their rules.
     """
 
-    __slots__ = ("_allowances", "clients", "held", "limit")
+    __slots__ = ("_allowances", "clients", "limit", "max_responses", "max_stalled", "requests", "responses")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        self.held = 0
+        self.max_responses = max(limit, _MAX_RESPONSES)
+        self.max_stalled = limit // _STALLED
+        self.requests = 0
+        self.responses = 0
         self.clients = 0
-        """The bytes held by clients, as opposed to nodes."""
+        """The bytes of the requests of clients, as opposed to nodes."""
         self._allowances: WeakValueDictionary[tuple[str, bool], Allowance] = WeakValueDictionary()
+
+    @property
+    def held(self) -> int:
+        """The bytes of all requests and responses."""
+        return self.requests + self.responses
+
+    @property
+    def max_backlog(self) -> int:
+        """The bytes of unsent responses above which a stream stops reading: a client's share, by the same formula."""
+        return max(MIN_SHARE, (self.limit // _OF_CLIENTS - self.responses) // _CLIENT)
 
     def allowance(self, peer: str, *, client: bool) -> Allowance:
         """Return a peer's allowance. It is discarded with the peer's last stream and request."""
@@ -136,7 +155,7 @@ class Allowance:
     def most(self) -> int:
         """The bytes that the peer may hold if no other peer holds any."""
         limit = self._budget.limit
-        return max(_MIN_SHARE, limit // _OF_CLIENTS // (_CLIENT + 1) if self._client else limit // (_NODE + 1))
+        return max(MIN_SHARE, limit // _OF_CLIENTS // (_CLIENT + 1) if self._client else limit // (_NODE + 1))
 
     @property
     def room(self) -> int:
@@ -149,32 +168,24 @@ class Allowance:
         if self._client:
             left = (budget.limit // _OF_CLIENTS - budget.clients - size) // _CLIENT - held
         else:
-            left = (budget.limit - budget.held - size) // _NODE - held
-        return left if left >= 0 or held > _MIN_SHARE else _MIN_SHARE - held
+            left = (budget.limit - budget.requests - size) // _NODE - held
+        return left if left >= 0 or held > MIN_SHARE else MIN_SHARE - held
 
     def take(self, size: int, held: int) -> bool:
         """Charge a request of ``size`` bytes if it fits. ``held`` is what its stream already holds."""
         left = self._left(size)
-        if left < 0 or (held > _STREAM * left and self.held + size > _MIN_SHARE):
+        if left < 0 or (held > _STREAM * left and self.held + size > MIN_SHARE):
             return False
         self.held += size
-        self._budget.held += size
+        self._budget.requests += size
         if self._client:
             self._budget.clients += size
-        return True
-
-    def keep(self, size: int) -> bool:
-        """Charge a response of ``size`` bytes if it fits."""
-        held = self.held + size
-        if held > _MIN_SHARE and (self._left(size) + held) * _VALUES < held:
-            return False
-        self.give(-size)
         return True
 
     def give(self, size: int) -> None:
         """Release ``size`` bytes."""
         self.held -= size
-        self._budget.held -= size
+        self._budget.requests -= size
         if self._client:
             self._budget.clients -= size
 

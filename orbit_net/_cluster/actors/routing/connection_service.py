@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import replace
+from inspect import isawaitable
+from math import inf
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, whole
+from orbit_net._cluster.actors.actor_stats import InvocationReport
 from orbit_net._cluster.actors.actor_type import unwrapped
 from orbit_net._cluster.actors.failure import failure_of, is_declared
 from orbit_net._cluster.actors.links.handshake import DRAINED, INTRODUCES, STAYS
@@ -20,7 +29,7 @@ from orbit_net._cluster.actors.links.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._cluster.actors.links.session import Session
 from orbit_net._cluster.actors.routing.announcement import announcement
 from orbit_net._cluster.auth.member_gate import MemberGate, check_authorized, check_claim, is_member
-from orbit_net.errors import DecodeError
+from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import (
     AddressableReferenceConverter,
     Failure,
@@ -40,6 +49,7 @@ from orbit_net.security import ClusterSecurity
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
+    from orbit_net._base.observe.topics import Audience
     from orbit_net._cluster.actors.links.inbound_request import Received
     from orbit_net._cluster.actors.links.session import Receive
     from orbit_net._cluster.actors.links.wire_message import WireMessage
@@ -48,6 +58,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.routing.handover import Handover
     from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net.model import NodeId
+    from orbit_net.net import Timers
     from orbit_net.proto.orbit.shared import MessageProto, ReachQueryProto, ReachReportProto
     from orbit_net.server import ServerStream
 
@@ -62,6 +73,27 @@ _log = logging.getLogger("orbit_net.messaging")
 _EXPOSED: Final = "they may invoke any actor"
 _NODE_EXPOSED: Final = "they can invoke any actor and, by claiming a node's ID, redirect actor lookups"
 
+_LATE: Final = Failure("the caller's deadline expired before the method started")
+_MAX_REPORTED_METHOD: Final = 256
+"""Characters of a method's name that observers get. The peer chooses it, and metrics keep it as a label."""
+_TRACE_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage"})
+"""W3C's headers. Observers get no other metadata, which may hold credentials."""
+
+_handled_message: Final[ContextVar[WireMessage | None]] = ContextVar("orbit_net_message", default=None)
+
+
+def current_message() -> MessageProto:
+    """Return the message that the ``invoke`` callback of an :class:`OrbitConnectionService` is handling.
+
+    Its ``source``, ``target`` and ``attempts`` are what the peer has sent. Orbit-RS's clients send no source, and the
+    placeholder ``default:server`` as the target. Raises :class:`ConfigurationError` outside such a callback and the
+    tasks that it starts.
+    """
+    message = _handled_message.get()
+    if message is None:
+        raise ConfigurationError("current_message() can be called only inside the invoke callback of a stream")
+    return message.to_proto()
+
 
 @set_module("orbit_net.messaging")
 class OrbitConnectionService(ConnectionServiceBase):
@@ -72,25 +104,32 @@ class OrbitConnectionService(ConnectionServiceBase):
     SystemExit propagate. The ``service`` of an :class:`~orbit_net.messaging.ActorNode` is a subclass that also forwards
     invocations to other nodes.
 
+    In ``invoke``, :func:`current_message` returns the whole message. :func:`~orbit_net.server.current_call` returns the
+    peer's stream, on which any task may send a ``MessageProto`` of its own.
+
     Args:
         node_id: This node's ID.
-        invoke: Runs one invocation.
+        invoke: Runs one invocation. A plain function runs on the event loop, so it must not block.
         max_in_flight: Maximum concurrent invocations per stream. Beyond it, reading pauses (backpressure).
         max_message: Maximum bytes of the arguments and of the result. The default is below gRPC's usual 4 MiB, since an
             oversized message would end the whole stream.
-        max_unanswered: Memory limit in bytes for the unanswered invocations of all peers together.
+        max_unanswered: Memory limit in bytes for the unanswered invocations of all peers together. Results that wait
+            for their reader are counted separately.
         security: Authenticates nodes and authorizes invocations.
+        strict_drain: A drain ends an idle stream with UNAVAILABLE instead of OK, unless its client has half-closed it.
+            Then no request is lost behind OK, however late the client sends it.
     """
 
     def __init__(
         self,
         node_id: NodeId,
-        invoke: Invoke,
+        invoke: Invoke | Callable[[InvocationRequestProto], str],
         *,
         max_in_flight: int = 256,
         max_message: int = 4_000_000,
         max_unanswered: int = MOST_UNANSWERED,
         security: ClusterSecurity | None = None,
+        strict_drain: bool = False,
     ) -> None:
         instance("security", security, ClusterSecurity)
         whole("max_unanswered", max_unanswered, 1)
@@ -104,6 +143,9 @@ class OrbitConnectionService(ConnectionServiceBase):
         self._budget = Budget(max_unanswered)
         self._max_in_flight = max_in_flight
         self._max_message = max_message
+        self._strict_drain = strict_drain
+        self._drop_warnings = LogRateLimiter(OUTAGE)
+        self._pause_warnings = LogRateLimiter(OUTAGE)
         self._sessions: dict[Session, None] = {}  # an ordered set
         self._finishing = False
 
@@ -117,7 +159,7 @@ class OrbitConnectionService(ConnectionServiceBase):
 
             def receive(message: WireMessage, received: Received) -> None:
                 if isinstance(message.content, Invocation):
-                    tasks.start_soon(self._run, message.content, received)
+                    tasks.start_soon(self._run, message, message.content, received)
                 else:
                     answer_about(self._node_id, message, received)
 
@@ -133,6 +175,9 @@ class OrbitConnectionService(ConnectionServiceBase):
             routes=self._routes,
             limit=self._max_in_flight,
             max_message=self._max_message,
+            is_strict=self._strict_drain,
+            drop_warnings=self._drop_warnings,
+            pause_warnings=self._pause_warnings,
         )
         stream.on_drain(session.finish)
         # Some clients, such as tonic's, wait for the response headers before they send their first message.
@@ -141,41 +186,86 @@ class OrbitConnectionService(ConnectionServiceBase):
             session.finish()
         self._sessions[session] = None
         try:
-            await session.run()
-            # Set this only after a clean finish: it assures the peer that unanswered messages were never read.
-            stream.trailing_metadata = {DRAINED: "drained"}
+            is_complete = await session.run()
         finally:
             self._sessions.pop(session, None)
+        # Set this only after a clean finish: it assures the peer that its unanswered requests have not run.
+        stream.trailing_metadata = self._trailers()
+        if not is_complete:
+            text = f"the node {self._node_id} is shutting down; the requests without a response have not run"
+            raise GRPCError(Status.UNAVAILABLE, text)
+
+    def _trailers(self) -> dict[str, str]:
+        return {DRAINED: "drained"}
 
     def finish(self) -> None:
         """Start a graceful shutdown of all current and future streams of actor invocations. Does not wait.
 
-        Each stream ends once its accepted invocations are answered. Invocations that arrive meanwhile are rejected
-        without running. The stream's trailing metadata tells the peer that any invocation without a response did not
-        run.
+        Each stream ends once its accepted invocations are answered. Invocations that arrive meanwhile do not run:
+        they are rejected, or the stream ends with UNAVAILABLE. Its trailer ``orbit-stream: drained`` confirms that no
+        invocation without a response has run.
         """
         self._finishing = True
         for session in list(self._sessions):
             session.finish()
 
-    async def _run(self, invocation: Invocation, received: Received) -> None:
+    async def _run(self, message: WireMessage, invocation: Invocation, received: Received) -> None:
+        if received.is_withdrawn:
+            received.answer(None)
+            return
+        timer = None
+        if received.until < inf:
+            if anyio.current_time() >= received.until:
+                received.answer(_LATE)
+                return
+            if not received.session.is_link:  # a link has its own timers
+                timer = _timers().add(received.until, received)
+        _handled_message.set(message)
+        audience = observed.actors
+        report = None if audience is None else _start_report(audience, invocation, is_link=received.session.is_link)
+        outcome = "failure"
         try:
             if invocation.wrapped:
                 invocation = unwrapped(invocation)
-            value: object = await self._invoke(InvocationConverter.to_proto(invocation))
+            value: object = self._invoke(InvocationConverter.to_proto(invocation))
+            if type(value) is CoroutineType or isawaitable(value):  # hot path: the first test saves a call
+                value = await value
             if not isinstance(value, str):
                 raise TypeError(
                     f"the invoke callback must return the actor's result as a JSON str, not {type(value).__name__}"
                 )
             received.answer(InvocationValue(value))
+            outcome = "value"
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
             if not is_declared(error):
                 _log.error("the invocation of %s failed", invocation.method, exc_info=True)
             received.answer(failure_of("the invocation", error))
+        finally:
+            if timer is not None:
+                _timers().cancel(timer)
+            if report is not None:
+                report.end(outcome)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._node_id}, {len(self._sessions)} streams>"
+
+
+def _timers() -> Timers:
+    return current_call()._call_state.context.timers
+
+
+def _start_report(audience: Audience, invocation: Invocation, *, is_link: bool) -> InvocationReport:
+    """Report an invocation to the observers, which continue its trace in this task.
+
+    An invocation without trace context has that of its stream, unless the stream is a link, which many callers share.
+    """
+    fields = list(invocation.context)
+    if not (fields or is_link):
+        metadata = current_call().metadata
+        fields = [(key, value) for key, value in metadata.items() if key in _TRACE_HEADERS and isinstance(value, str)]
+    reported = replace(invocation, method=invocation.method[:_MAX_REPORTED_METHOD])
+    return InvocationReport(audience, "server", reported, fields)
 
 
 def answer_about(node_id: NodeId, message: WireMessage, received: Received) -> None:
@@ -294,10 +384,13 @@ class NodeService(OrbitConnectionService):
         """Serve one peer's stream until it half-closes or this node drains, and its requests are answered."""
         try:
             await self._serve(stream, self._receive)
-            if self._status() is NodeStatus.ACTIVE:  # only its server drains: the actors are still here
-                stream.trailing_metadata = {DRAINED: "drained", STAYS: "true"}
         finally:
             self._ended.set()
+
+    def _trailers(self) -> dict[str, str]:
+        if self._status() is NodeStatus.ACTIVE:  # only its server drains: the actors are still here
+            return {DRAINED: "drained", STAYS: "true"}
+        return super()._trailers()
 
     async def wait_finished(self) -> None:
         """Wait until no stream is open."""

@@ -62,16 +62,16 @@ def test_free_memory_quota_shrinks_with_use_but_never_reaches_zero():
     assert 0 < allowance.room <= 65_536
 
 
-SIZES = st.lists(st.tuples(st.integers(0, 5), st.booleans(), st.integers(1, 4_000_000), st.booleans()), max_size=60)
+SIZES = st.lists(st.tuples(st.integers(0, 5), st.booleans(), st.integers(1, 4_000_000)), max_size=60)
 
 
 @pytest.mark.slow
 @given(SIZES)
 def test_memory_quota_stays_within_its_limit_and_returns_to_zero(steps):
     budget, taken = Budget(10_000_000), []
-    for peer, client, size, answer in steps:
+    for peer, client, size in steps:
         allowance = budget.allowance(str(peer), client=client)
-        if allowance.keep(size) if answer else allowance.take(size, 0):
+        if allowance.take(size, 0):
             taken.append((allowance, size))
         assert budget.held == sum(size for _, size in taken) <= budget.limit
         assert allowance.held == sum(size for one, size in taken if one is allowance)

@@ -305,21 +305,23 @@ class Library:
 
 @pytest.mark.slow
 @SECURED
+@pytest.mark.usefixtures("virtual_time")
 async def test_responses_over_the_memory_quota_are_dropped_and_reported_as_lost(secured):
-    async with cluster("n1", "c1", actor=Library, security=security(secured)) as ([node, caller], wires):
+    async with cluster("n1", "c1", actor=Library, hang=600, security=security(secured)) as ([node, caller], wires):
         budget, ends = node.service._budget, Counter()
-        questions = [invocation(n, f"k{n}", "read", "[1000000]", kind="Library", source="x") for n in range(150)]
+        questions = [invocation(n, f"k{n}", "read", "[2000000]", kind="Library", source="x") for n in range(50)]
         async with outsider(wires, node) as stub, stub.open_stream() as stream:
             for question in questions:
                 await stream.send_message(question)
             await until(lambda: budget.held > 45 * MIB)
             assert len(await caller.ref("Library", "a").invoke("read", 3_000_000)) == 3_000_000
-            assert budget.held < 60 * MIB
+            await anyio.sleep(65)  # after 60 s the client counts as stalled
+            assert budget.held <= 64 * MIB
             for _ in questions:
                 content = (await stream.recv_message()).content
                 ends[content.invocation_response_error and content.invocation_response_error.platform] += 1
         assert ends.keys() == {None, LOST}
-        assert ends[None] > 40
+        assert ends[None] > 20
         await until(lambda: not budget.held)
 
 
