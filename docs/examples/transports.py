@@ -49,7 +49,7 @@ async def main() -> None:
             rafts[node] = await stack.enter_async_context(orbit.RaftConsensus(node, NODES, RAFT))
             bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
             bank.register("Account", Account())
-            streams, health = orbit.OrbitConnectionService(node, echo), orbit.OrbitHealthService()
+            streams, health = orbit.OrbitConnectionService(node, echo, strict_drain=True), orbit.OrbitHealthService()
             server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
             [addresses[node]] = await server.listen("127.0.0.1:0")
             host, _, port = addresses[node].rpartition(":")
@@ -62,9 +62,11 @@ async def main() -> None:
         reference = orbit.AddressableReferenceConverter.to_proto(ANN)
         request = InvocationRequestProto(reference=reference, method="echo", arguments='["hello"]')
         message = MessageProto(message_id=1, content=MessageContentProto(invocation_request=request))
-        async for reply in orbit.ConnectionServiceStub(connection).open_stream([message]):
-            if reply.content and reply.content.invocation_response:
-                print("streaming:", reply.content.invocation_response.value)
+        replies = [reply.content async for reply in orbit.ConnectionServiceStub(connection).open_stream([message])]
+        results = [reply.invocation_response for reply in replies if reply and reply.invocation_response]
+        if len(results) != 1:
+            raise RuntimeError(f"expected one result, got {replies}")
+        print("streaming:", results[0].value)
 
         # Health: this call reuses the pooled connection.
         checked = await orbit.HealthServiceStub(connection).check(HealthCheckRequest(service="orbit"))
