@@ -13,7 +13,7 @@ from orbit_net.actors import Link, LinkSettings
 from orbit_net.errors import ConfigurationError, MessageTypeError, RpcError
 from orbit_net.model import Invocation, InvocationValue, MessageTargetConverter, Unicast
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, MessageContentProto, MessageProto, NodeIdProto
-from orbit_net.server import broadcast, current_call
+from orbit_net.server import ServerSettings, broadcast, current_call
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor
 from support.cluster import FAST, Ledger, cluster, owned_by
@@ -44,9 +44,9 @@ class Jobs:
 
 
 @asynccontextmanager
-async def serving(invoke, **options):
+async def serving(invoke, settings=None, **options):
     """Yield a stub and the ``ChannelFor`` of a service."""
-    site = ChannelFor([orbit.OrbitConnectionService(WORKER, invoke, **options)])
+    site = ChannelFor([orbit.OrbitConnectionService(WORKER, invoke, **options)], server_settings=settings)
     with anyio.fail_after(3_600):
         async with site as channel:
             yield orbit.ConnectionServiceStub(channel), site
@@ -233,6 +233,19 @@ async def test_stalled_reader_gets_errors_for_the_results_above_the_memory_limit
     assert all("was dropped" in error for error in errors)
     [warning] = warnings_of(caplog)
     assert reason in warning
+
+
+async def test_unread_results_stay_within_the_servers_memory_budget():
+    settings = ServerSettings(max_request_memory=1_000_000)
+    async with serving(Jobs().invoke, settings) as (stub, _), stub.open_stream() as stream:
+        for number in range(30):
+            await stream.send_message(job(number, "run", 1, 100_000))
+        await stream.end()
+        await anyio.sleep(2)
+        outcomes, _ = await read_all(stream)
+    kept = [outcome for outcome in outcomes.values() if "was dropped" not in outcome]
+    assert len(outcomes) == 30
+    assert 8 <= len(kept) < 30
 
 
 # --- timeouts ------------------------------------------------------------------------------------

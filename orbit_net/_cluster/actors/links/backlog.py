@@ -6,8 +6,9 @@ A result exists before its size is known, and its method has already run. So the
    running can still add to the backlog, as when all of them wait for the same query.
 2. A stream whose peer has stopped reading loses its large results, the newest first, while all backlogs together
    exceed ``Budget.max_stalled``. It has stopped if no byte was sent for ``PeerTimeoutSettings.stall``, or for
-   :data:`_SHORT_STALL` once half of ``Budget.max_responses`` is in use.
-3. A result that would exceed ``Budget.max_responses`` is dropped, unless it is next to be sent.
+   :data:`_SHORT_STALL` once half of the limit below is in use.
+3. A result that would exceed ``Budget.max_responses``, or the server's memory budget if that is lower, is dropped
+   unless it is next to be sent.
 
 The peer gets an error in place of each dropped result.
 """
@@ -52,6 +53,7 @@ class Backlog:
     __slots__ = (
         "_budget",
         "_call",
+        "_limit",
         "_moved_at",
         "_position",
         "_rejections",
@@ -68,6 +70,7 @@ class Backlog:
         self.is_full = False
         self._call = call
         self._budget = budget
+        self._limit: int = min(budget.max_responses, call._call_state.context.memory.limit)
         self._warnings = warnings
         self._size = 0
         self._rejections = 0
@@ -87,9 +90,9 @@ class Backlog:
         size = _OVERHEAD
         if isinstance(content, InvocationValue):
             size += len(content.value)
-            if size > _SMALL and self.responses and budget.responses + size > budget.max_responses:
+            if size > _SMALL and self.responses and budget.responses + size > self._limit:
                 size = _drop(response, size, "too many responses are waiting to be read")
-                self._warn(1, f"unread responses have reached the limit of {budget.max_responses} bytes")
+                self._warn(1, f"unread responses have reached the limit of {self._limit} bytes")
         elif isinstance(content, InvocationFailure):
             size += len(content.description)
         self.responses.append((response, size))
@@ -136,11 +139,11 @@ class Backlog:
         self._watch()
         context, budget = self._call._call_state.context, self._budget
         stalled = context.timers.now() - self._moved_at
-        is_short = budget.responses > budget.max_responses // 2
+        is_short = budget.responses > self._limit // 2
         if stalled >= context.settings.patience.stall:
             dropped = self._shrink(budget.max_stalled)
         elif is_short and stalled >= _SHORT_STALL:
-            dropped = self._shrink(budget.max_responses // 2)
+            dropped = self._shrink(self._limit // 2)
         else:
             return
         if dropped:
