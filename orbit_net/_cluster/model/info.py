@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import TYPE_CHECKING
+from ipaddress import IPv6Address
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
@@ -16,6 +18,9 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.model.lease import NodeLease
     from orbit_net._cluster.model.node import NodeId
+
+_URL: Final = re.compile(r"(?P<scheme>https?://|dns:///|ipv[46]:|)(?P<host>.*?)/?", re.IGNORECASE | re.DOTALL)
+_WITH_PORT: Final = re.compile(r"(?P<host>\[.*\]|[^:]+):(?P<port>[0-9]{0,5})")
 
 
 @set_module("orbit_net.model")
@@ -66,7 +71,7 @@ class NodeInfo:
 
     Args:
         id: The node's ID.
-        url: Its host name, IP address or ``http://host``.
+        url: Its host name, IP address, ``http://host`` or ``https://host``. It may repeat ``port``.
         port: Its port, from 1 to 65535.
         capabilities: The actor types that it hosts, its capacity and its tags.
         status: Whether it is active, draining or stopped.
@@ -90,6 +95,31 @@ class NodeInfo:
 
     @property
     def target(self) -> str:
-        """The node's channel target, ``host:port``, with brackets around an IPv6 address."""
-        host = f"[{self.url}]" if self.url.count(":") > 1 and "/" not in self.url and "[" not in self.url else self.url
-        return f"{host}:{self.port}"
+        """The node's channel target, ``host:port``, with the scheme of ``url`` and brackets around an IPv6 address.
+
+        Raises :class:`ConfigurationError` if ``url`` has another port than ``port``.
+        """
+        if ":" not in self.url and "/" not in self.url:  # hot path: resolvers read this for each message
+            return f"{self.url}:{self.port}"
+        parts = _URL.fullmatch(self.url)
+        assert parts is not None
+        scheme, host = parts["scheme"], parts["host"]
+        if with_port := _WITH_PORT.fullmatch(host):
+            host = with_port["host"]
+            if with_port["port"] and int(with_port["port"]) != self.port:
+                raise ConfigurationError(
+                    f"the node {self.id} has the port {self.port}, but its url has the port {with_port['port']}"
+                )
+        elif _is_ipv6(host):
+            host = f"[{host}]"
+        return f"{scheme}{host}:{self.port}"
+
+
+def _is_ipv6(host: str) -> bool:
+    if host.count(":") < 2:
+        return False
+    try:
+        IPv6Address(host)
+    except ValueError:
+        return False
+    return True

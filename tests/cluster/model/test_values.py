@@ -28,6 +28,7 @@ from orbit_net.model import (
     key_from_text,
     key_of,
 )
+from orbit_net.net import parse_target
 from orbit_net.transactions import TransactionId
 
 NODE = NodeId("n1")
@@ -92,6 +93,38 @@ def test_node_info_target_joins_host_and_port_and_brackets_ipv6():
     assert NodeInfo(NODE, "node1", 50_051).target == "node1:50051"
     assert NodeInfo(NODE, "::1", 1).target == "[::1]:1"
     assert NodeInfo(NODE, "http://node1", 1).target == "http://node1:1"
+
+
+@pytest.mark.parametrize(
+    ("url", "target"),
+    [
+        ("h:50051", "h:50051"),
+        ("http://h:50051", "http://h:50051"),
+        ("http://h/", "http://h:50051"),
+        ("HTTPS://h:50051/", "HTTPS://h:50051"),
+        ("https://h", "https://h:50051"),
+        ("[::1]", "[::1]:50051"),
+        ("[::1]:50051", "[::1]:50051"),
+        ("::1:80", "[::1:80]:50051"),
+        ("fe80::1%eth0", "[fe80::1%eth0]:50051"),
+        ("http://::1", "http://[::1]:50051"),
+        ("http://[::1]:50051/", "http://[::1]:50051"),
+        ("dns:h", "dns:h:50051"),
+        ("dns:///h:50051", "dns:///h:50051"),
+        ("ipv4:10.0.0.1:50051", "ipv4:10.0.0.1:50051"),
+        ("ipv6:[::1]", "ipv6:[::1]:50051"),
+    ],
+)
+def test_node_info_target_has_the_port_once(url, target):
+    assert NodeInfo(NODE, url, 50_051).target == target
+    assert parse_target(target).port == 50_051
+
+
+@pytest.mark.parametrize("url", ["h:80", "http://h:80/", "[::1]:80", "https://[::1]:80"])
+def test_node_info_with_two_different_ports_has_no_target(url):
+    info = NodeInfo(NODE, url, 50_051)  # a program that only reads its fields may keep it
+    with pytest.raises(ConfigurationError, match=r"port 50051.*port 80"):
+        _ = info.target
 
 
 def test_node_capabilities_deduplicate_types_and_copy_tags():
