@@ -11,8 +11,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.call_record import failed, fatal
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._base.validation import shown
-from orbit_net._rpc.client.response import outcome_of
-from orbit_net._rpc.client.retry.attempt_timeout import status_by
+from orbit_net._rpc.client.retry.attempt_timeout import outcome_by, status_by
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net._rpc.transport.meter import Meter
 from orbit_net.errors import LocalProtocolError, MetadataError
@@ -317,7 +316,7 @@ class AttemptRecorder(Meter):
     def on_released(self, stream: StreamOutcome) -> None:
         """End the attempt with the status of its stream."""
         if stream.ended:
-            self.end(outcome_of(stream.trailers, stream.headers).status)
+            self.end(outcome_by(stream, self._deadline).status)
         elif stream.failure is not None:
             self.end(status_by(stream.failure, self._deadline))
         else:

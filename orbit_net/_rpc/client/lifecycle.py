@@ -75,13 +75,14 @@ from h2.errors import ErrorCodes
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
-from orbit_net._rpc.client.response import CLOSED, outcome_of, refusal_of, with_http_head
+from orbit_net._rpc.client.response import CLOSED, refusal_of, with_http_head
 from orbit_net._rpc.client.retry.attempt_timeout import (
     DEADLINE_MESSAGE,
     AttemptTimeout,
     error_by,
     final_status,
     is_reached,
+    outcome_by,
     status_by,
 )
 from orbit_net._rpc.client.retry.budget import ReplayBuffer
@@ -273,7 +274,7 @@ class Call:
         """The status of the call or of its current attempt; None while that is open or has a message to read."""
         if self.stream is not None and self.stream.inbox:
             return None
-        return final_status(self.stream, self.failure, self._attempt_deadline)
+        return final_status(self.stream, self.failure, self.attempt_deadline)
 
     # --- before the first attempt ----------------------------------------------------------------
 
@@ -416,7 +417,7 @@ class Call:
 
     def open_stream(self, connection: ClientConnection, previous: int) -> TransportStream:
         """Send the headers of an attempt that follows ``previous`` others."""
-        method, deadline = self._method, self._attempt_deadline
+        method, deadline = self._method, self.attempt_deadline
         headers = method.template, self.fields, attempt_headers(self._timers, deadline, previous), method.max_receive
         if self.recorder is None:
             stream = connection.open_stream(*headers, more=self._more)
@@ -508,7 +509,7 @@ class Call:
         return Failure(Status.DEADLINE_EXCEEDED, message, urgent=True)
 
     @property
-    def _attempt_deadline(self) -> float | None:
+    def attempt_deadline(self) -> float | None:
         """The deadline of the current attempt, which ``grpc-timeout`` carries."""
         timeout = self._attempt_timeout
         return self.deadline if timeout is None or timeout.deadline is None else timeout.deadline
@@ -551,7 +552,7 @@ class Call:
         """Return whether the status with which ``stream`` ended allows another attempt."""
         if not self._unanswered(stream) or self.replay.committed:
             return False
-        return self._retries_used().eligible(outcome_of(stream.trailers).status)
+        return self._retries_used().eligible(outcome_by(stream, self.attempt_deadline).status)
 
     def _unanswered(self, stream: AttemptStream) -> bool:
         return stream.headers is None and self.state < _FAILED
@@ -567,10 +568,10 @@ class Call:
             return False
         failure = stream.failure
         if failure is not None:
-            status, pushback = status_by(failure, self._attempt_deadline), None
+            status, pushback = status_by(failure, self.attempt_deadline), None
             transparent = self._retry_transparently(failure)
         else:
-            outcome = outcome_of(stream.trailers)
+            outcome = outcome_by(stream, self.attempt_deadline)
             status, pushback, transparent = outcome.status, read_pushback(stream.trailers), False
             # A pool retries by default, and on the same server.
             was_shed = self.pooled is not None and (outcome.message or "").startswith(SHED)
@@ -724,7 +725,7 @@ class Call:
             return self._cause
         if self._size_setting is not None and failure.status is Status.RESOURCE_EXHAUSTED:
             failure = replace(failure, message=_SIZE_SETTINGS.sub(self._size_setting, failure.message))
-        return with_http_head(self.explained(error_by(failure, self._cause, self._attempt_deadline)), self.stream)
+        return with_http_head(self.explained(error_by(failure, self._cause, self.attempt_deadline)), self.stream)
 
     def explained(self, error: RpcError) -> RpcError:
         """Return ``error``. If the inherited deadline has caused it, its text says so."""
@@ -760,7 +761,7 @@ class Call:
                 self.recorder.add_bytes(getattr(watcher, "meter", None))
             if self.pooled is not None:
                 self.pooled.check_response(stream)  # the application may never have read it
-            watcher.ended(final_status(stream, self.failure, self._attempt_deadline))
+            watcher.ended(final_status(stream, self.failure, self.attempt_deadline))
         delivered = self.state >= DELIVERED
         if not (delivered and stream is not None and stream.ended and not stream.inbox):
             self.finish(CLOSED if stream is None or stream.failure is None else stream.failure)

@@ -91,7 +91,7 @@ class MemoryBudget(Protocol):
 class EventDispatcher:
     """Routes the HTTP/2 events of one connection to its streams. A server's new streams go to ``on_request``."""
 
-    __slots__ = ("_client", "_connection", "_counters", "_on_request", "_streams")
+    __slots__ = ("_client", "_connection", "_counters", "_guard", "_on_request", "_streams")
 
     def __init__(
         self, connection: Connection, streams: dict[int, Stream], on_request: Callable[[Stream], None] | None
@@ -101,6 +101,7 @@ class EventDispatcher:
         self._on_request = on_request
         self._client = connection.wire.client
         self._counters = connection.wire.counters
+        self._guard = connection.wire.guard
 
     def dispatch(self, events: list[Event]) -> None:
         """Dispatch a batch of events. Never blocks."""
@@ -122,6 +123,7 @@ class EventDispatcher:
                 stream = streams.get(event.stream_id)  # type: ignore[attr-defined]
                 if stream is not None:
                     stream.trailers = event.block  # type: ignore[attr-defined]
+                    stream._ended_at = self._guard.now  # noqa: SLF001 - not public
                     self._ended(stream)
             elif kind is StreamEnded:
                 stream = streams.get(event.stream_id)  # type: ignore[attr-defined]

@@ -9,10 +9,12 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_net.client import BreakerPolicy, BreakerState, ConnectionPool, HedgingPolicy, MethodConfig, TransportConfig
 from orbit_net.errors import ConfigurationError, OrbitTimeout, RpcError
+from orbit_net.net import Timers
 from orbit_net.server import Server, ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork, virtual_time
 from support.echo import Echo, EchoStub, RawCodec
+from support.rawpeer import OK_HEADERS, scripted
 from support.settle import until
 
 pytestmark = pytest.mark.anyio
@@ -218,3 +220,67 @@ def test_attempt_timeout_is_rejected_if_zero_or_combined_with_hedging():
         MethodConfig(attempt_timeout=1.0, hedging=HedgingPolicy(max_attempts=2))
     with pytest.raises(ConfigurationError, match=r"MethodConfig\.attempt_timeout is 0"):
         MethodConfig(attempt_timeout=0)
+
+
+# --- the status CANCELLED at a deadline, as tonic sends it -------------------------------------------
+
+
+def cancelling(after, text):
+    """Return the script of a server that ends the first attempt with CANCELLED, and responds to the second."""
+
+    async def script(peer):
+        await peer.accept()
+        stream_id, _, _ = await peer.request()
+        await anyio.sleep(after)
+        await peer.send(peer.headers(stream_id, [*OK_HEADERS, ("grpc-status", "1"), ("grpc-message", text)], end=True))
+        stream_id, _, _ = await peer.request()
+        await peer.respond(stream_id, b"second")
+        await anyio.sleep_forever()
+
+    return script
+
+
+@pytest.fixture
+def late_timers(monkeypatch):
+    """Let a response win its race against the client's timers, as it does on a busy event loop."""
+    add = Timers.add
+    monkeypatch.setattr(Timers, "add", lambda timers, when, target: add(timers, when + 0.5, target))
+
+
+@pytest.mark.usefixtures("virtual_time", "late_timers")
+@pytest.mark.parametrize(
+    ("after", "text", "status"),
+    [
+        (1.01, "Timeout expired", Status.DEADLINE_EXCEEDED),
+        (0.95, "Timeout expired", Status.DEADLINE_EXCEEDED),
+        (1.01, "stopped", Status.DEADLINE_EXCEEDED),
+        (0.95, "stopped", Status.CANCELLED),
+        (0.5, "Timeout expired", Status.CANCELLED),
+    ],
+)
+async def test_cancelled_status_is_a_timeout_only_at_the_deadline(after, text, status):
+    async with scripted(cancelling(after, text)) as (_, stub):
+        call = stub.unary(b"x", timeout=1)
+        with pytest.raises(RpcError) as raised:
+            await call
+    assert raised.value.status is call.status is status
+    assert isinstance(raised.value, OrbitTimeout) is (status is Status.DEADLINE_EXCEEDED)
+
+
+@pytest.mark.usefixtures("virtual_time", "late_timers")
+async def test_attempt_that_the_server_cancels_at_its_timeout_is_retried():
+    config = TransportConfig(request_timeout=1).service_config()
+    async with scripted(cancelling(1.01, "Timeout expired"), service_config=config) as (_, stub):
+        assert await stub.unary(b"x") == b"second"
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_cancelled_status_that_arrived_in_time_is_not_retried_when_it_is_read_late():
+    config = TransportConfig(request_timeout=1).service_config()
+    async with scripted(cancelling(0.5, "stopped"), service_config=config) as (channel, _):
+        async with channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes) as call:
+            await call.send_message(b"x")
+            await anyio.sleep(2)
+            with pytest.raises(RpcError) as raised:
+                await call.recv_message()
+    assert raised.value.status is Status.CANCELLED

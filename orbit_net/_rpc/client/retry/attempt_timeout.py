@@ -6,12 +6,13 @@ has an experimental *perAttemptRecvTimeout*.
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
 from h2.errors import ErrorCodes
 
-from orbit_net._rpc.client.response import error_of, outcome_of
+from orbit_net._rpc.client.response import Outcome, error_of, outcome_of
 from orbit_net.errors import RpcError
 from orbit_net.status import Status
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._rpc.client.stream import AttemptStream
-    from orbit_net._rpc.transport.stream import Failure
+    from orbit_net._rpc.transport.stream import Failure, StreamOutcome
     from orbit_net._rpc.transport.timers import Timer, Timers
 
 
@@ -27,6 +28,9 @@ DEADLINE_MESSAGE: Final = "Deadline exceeded"
 
 _CLOCK_SLACK: Final = 0.1
 """Seconds by which a server that enforces a deadline may be ahead of our own timer."""
+_CANCELLED: Final = Status.CANCELLED  # hot path: lookups on an enum are slow
+_TONIC_TIMEOUT: Final = Outcome(_CANCELLED, "Timeout expired")
+"""The status with which tonic ends a call whose ``grpc-timeout`` has expired."""
 
 
 def is_reached(deadline: float) -> bool:
@@ -42,6 +46,19 @@ def status_by(failure: Failure, deadline: float | None) -> Status:
     return Status.DEADLINE_EXCEEDED
 
 
+def outcome_by(stream: AttemptStream | StreamOutcome, deadline: float | None) -> Outcome:
+    """Return the outcome of an ended ``stream``. CANCELLED that arrived after the ``deadline`` is DEADLINE_EXCEEDED.
+
+    The response and our own timer race, and the result must not depend on which of them the event loop runs first.
+    """
+    outcome = outcome_of(stream.trailers, stream.headers)
+    if outcome.status is not _CANCELLED or deadline is None:
+        return outcome
+    slack = _CLOCK_SLACK if outcome == _TONIC_TIMEOUT else 0.0
+    is_late = getattr(stream, "_ended_at", -inf) + slack >= deadline
+    return Outcome(Status.DEADLINE_EXCEEDED, DEADLINE_MESSAGE) if is_late else outcome
+
+
 def error_by(failure: Failure, cause: BaseException | None, deadline: float | None) -> RpcError:
     """Return the exception for ``failure``, with the status that :func:`status_by` gives."""
     status = status_by(failure, deadline)
@@ -55,7 +72,10 @@ def final_status(stream: AttemptStream | None, failure: Failure | None, deadline
     failure = failure or (None if stream is None else stream.failure)
     if failure is not None:
         return status_by(failure, deadline)
-    return None if stream is None or not stream.ended else outcome_of(stream.trailers, stream.headers).status
+    if stream is None or not stream.ended:
+        return None
+    status = outcome_of(stream.trailers, stream.headers).status
+    return outcome_by(stream, deadline).status if status is _CANCELLED else status  # hot path: saves a function call
 
 
 class AttemptTimeout:
