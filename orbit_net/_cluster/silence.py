@@ -32,7 +32,7 @@ that comes too early (gRFC A8). That minimum applies only while the server sends
 An example
 ----------
 
-The interval and the timeout are both set to 10 s. The peer is a node, which requires 20 s between PINGs::
+The interval and the timeout are both set to 10 s. The peer is a node, which may require 20 s between PINGs::
 
     t = 0     The last data arrives.
     t = 10    The first PING is sent, and is acknowledged.
@@ -69,7 +69,7 @@ class PeerKind(Enum):
     """The kinds of gRPC servers. The value is the minimum interval between PINGs that they enforce by default."""
 
     NODE = 20.0
-    """A server of any of Orbit's services. Orbit-RS has no minimum."""
+    """A server of any of Orbit's services, up to release 0.7. Later ones allow more, and Orbit-RS has no minimum."""
     ETCD = LEAST_TIME_OF_PINGS
     """A server of etcd's API, which may be a plain ``Server``. Neither it nor etcd permits PINGs without a call."""
 

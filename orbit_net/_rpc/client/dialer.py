@@ -11,7 +11,7 @@ import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._base.log.rate_limit import LogRateLimiter
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
@@ -137,13 +137,14 @@ class ClosedBeforeUse(ConnectError):
 class Dialer:
     """Opens connections to one endpoint. ``name`` identifies it in logs and errors."""
 
-    __slots__ = ("_delay", "_failure_log", "_name", "_settings")
+    __slots__ = ("_delay", "_failure_log", "_name", "_ping_log", "_settings")
 
     def __init__(self, name: str, settings: ChannelSettings, attempt_delay: float) -> None:
         self._name = name
         self._settings = settings
         self._delay = attempt_delay
         self._failure_log: LogRateLimiter | None = None  # created on first failure, to save memory with many backends
+        self._ping_log: LogRateLimiter | None = None
 
     def note_failure(self, error: OrbitError, delay: float) -> None:
         """Report a failed connection attempt, and the delay until the next, to the log and observers."""
@@ -156,6 +157,19 @@ class Dialer:
             from orbit_net._base.observe.connections import ConnectionRefused  # noqa: PLC0415 - lazy import
 
             audience.tell(ConnectionRefused("client", self._name, None, str(error)))
+
+    def note_too_many_pings(self) -> None:
+        """Log that the server has ended a connection because of its keepalive pings (gRFC A8)."""
+        if self._ping_log is None:
+            self._ping_log = LogRateLimiter(OUTAGE)
+        _log.log(
+            self._ping_log.level(anyio.current_time()),
+            "%s closed the connection because of its keepalive pings (too_many_pings), so later connections ping half "
+            "as often; raise KeepaliveSettings.time or TransportConfig.keep_alive_interval, or allow the pings on the "
+            "server (ServerKeepaliveSettings.min_ping_interval and permit_without_calls)",
+            self._name,
+            extra={"peer": self._name},
+        )
 
     async def dial(
         self,

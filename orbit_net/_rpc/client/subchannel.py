@@ -413,6 +413,7 @@ class Subchannel:
         if connection.pinged_too_often:
             connection.pinged_too_often = False
             self._slower *= 2
+            self._dialer.note_too_many_pings()
 
     def _on_change(self) -> None:
         """Handle a change of a connection: a free stream, a new limit, GOAWAY or loss."""

@@ -97,7 +97,7 @@ class ServerKeepaliveSettings:
         timeout: The connection is closed if nothing arrives within this time after the PING, and data
             that is queued before it does not advance. With ``time``, this is also TCP_USER_TIMEOUT (gRFC A18).
         min_ping_interval: The shortest allowed interval between a client's pings. Sending headers or data resets the
-            count of violations, and a transfer under way permits a ping per second. None means 5 minutes, or 20 s if
+            count of violations, and a transfer under way permits a ping per second. None means 5 minutes, or 5 s if
             the server hosts Orbit's cluster services.
         permit_without_calls: Allow that rate without open calls too, instead of one ping in two hours. None means
             False, or True if the server hosts Orbit's cluster services.
@@ -265,3 +265,8 @@ class PingStrikes:
             self.strikes += 1
             if self.strikes > MAX_STRIKES:
                 raise RemoteProtocolError(TOO_MANY_PINGS.decode(), ErrorCodes.ENHANCE_YOUR_CALM)
+
+
+def is_too_many_pings(error: BaseException) -> bool:
+    """Return whether ``error`` is the one with which :class:`PingStrikes` ends a connection."""
+    return isinstance(error, RemoteProtocolError) and str(error) == TOO_MANY_PINGS.decode()

@@ -1,8 +1,8 @@
 """The limits and timeouts of a gRPC server.
 
-Some defaults depend on which services the server has. Orbit nodes and clients ping every 30 s, even without calls, and
-send messages of up to 16 MiB. gRPC's usual defaults would reject both the pings and the messages. So a server permits
-them by default if it has a service from one of Orbit's own protobuf packages.
+Some defaults depend on which services the server has. Orbit nodes and clients ping as often as every 10 s, even without
+calls, and send messages of up to 16 MiB. gRPC's usual defaults would reject both the pings and the messages. So a
+server permits them by default if it has a service from one of Orbit's own protobuf packages.
 """
 
 from __future__ import annotations
@@ -152,13 +152,12 @@ class ServerSettings:
 
     @classmethod
     def matching(cls, transport: Transport) -> ServerSettings:
-        """Return server settings that accept the message size and ping rate of a client's ``TransportConfig``."""
-        interval = permitted_interval(transport.keep_alive_interval)
+        """Return server settings that accept the message size of a client's ``TransportConfig``, and its pings."""
         size = transport.max_message_size
         return cls(
             max_receive_message=size,
             max_send_message=size,
-            keepalive=ServerKeepaliveSettings(min_ping_interval=interval, permit_without_calls=True),
+            keepalive=ServerKeepaliveSettings(min_ping_interval=_NODES.ping_interval, permit_without_calls=True),
         )
 
     def completed(self, paths: Iterable[str]) -> ServerSettings:
@@ -219,8 +218,8 @@ GENERAL: Final = Defaults(4_194_304, LEAST_TIME_OF_PINGS, without_calls=False)
 
 _ORBIT: Final = frozenset({"orbit.shared", "orbit.transactions", "orbit.consensus"})
 """The protobuf packages of Orbit. A server of any of them has nodes as clients."""
-_NODES: Final = Defaults(16_777_216, 20.0, without_calls=True)
-"""The ping interval is two thirds of a node's, so that a ping after a delayed one does not count as too early."""
+_NODES: Final = Defaults(16_777_216, LEAST_TIME / 2, without_calls=True)
+"""The ping interval is half of a client's shortest, so that a ping after a delayed one does not count as too early."""
 
 
 class Transport(Protocol):
@@ -230,17 +229,8 @@ class Transport(Protocol):
     def max_message_size(self) -> int:
         """The maximum message size in bytes, in both directions."""
 
-    @property
-    def keep_alive_interval(self) -> float | None:
-        """Idle seconds after which a client sends a keepalive ping, or None for never."""
-
 
 def defaults_for(paths: Iterable[str]) -> Defaults:
     """Return the defaults for a server of these method paths: Orbit's if any method belongs to Orbit."""
     packages = {path.removeprefix("/").partition("/")[0].rpartition(".")[0] for path in paths}
     return _NODES if packages & _ORBIT else GENERAL
-
-
-def permitted_interval(interval: float | None) -> float:
-    """Return the minimum ping interval to enforce on clients that ping every ``interval`` seconds."""
-    return _NODES.ping_interval if interval is None else min(_NODES.ping_interval, max(interval, LEAST_TIME) * 2 / 3)

@@ -1,6 +1,7 @@
 """Default client and server keepalive settings are compatible over hours of idleness."""
 
-from contextlib import asynccontextmanager
+import logging
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 import pytest
@@ -138,7 +139,7 @@ def orbit_services():
 @pytest.mark.parametrize("name", ["health", "actors", "transactions", "raft"])
 def test_orbit_services_relax_server_ping_and_message_limits_for_their_clients(name):
     orbit, bare = Server([Echo(), orbit_services()[name]]), Server([Echo()])
-    assert (orbit.settings.keepalive.min_ping_interval, orbit.settings.keepalive.permit_without_calls) == (20, True)
+    assert (orbit.settings.keepalive.min_ping_interval, orbit.settings.keepalive.permit_without_calls) == (5, True)
     assert orbit.settings.max_receive_message == 16 * MIB == TransportConfig().max_message_size
     assert (bare.settings.keepalive.min_ping_interval, bare.settings.keepalive.permit_without_calls) == (300, False)
     assert bare.settings.max_receive_message == 4 * MIB
@@ -150,7 +151,7 @@ def test_explicit_server_settings_override_service_defaults_field_by_field():
     server = Server([service], settings=ServerSettings(keepalive=strict, max_receive_message=4 * MIB))
     assert server.settings == ServerSettings(keepalive=strict, max_receive_message=4 * MIB)
     server = Server([service], settings=ServerSettings(max_concurrent_streams=7, keepalive=ServerKeepaliveSettings(60)))
-    assert server.settings.keepalive == ServerKeepaliveSettings(60, min_ping_interval=20, permit_without_calls=True)
+    assert server.settings.keepalive == ServerKeepaliveSettings(60, min_ping_interval=5, permit_without_calls=True)
     assert (server.settings.max_concurrent_streams, server.settings.max_receive_message) == (7, 16 * MIB)
 
 
@@ -169,3 +170,34 @@ async def test_pool_stops_idle_pings_after_a_default_server_rejects_them():
         assert connection.lives
         assert (await pool.get_stats()).total_errors == 0
         assert len(network.connects) == 2
+
+
+@pytest.mark.parametrize("interval", [1, 10, 19])
+@pytest.mark.parametrize("settings", [None, ServerSettings.matching(TransportConfig())], ids=["default", "of a node"])
+async def test_orbit_server_allows_the_pings_of_any_pool(interval, settings, caplog):
+    health = HealthRegistry()
+    async with (
+        served(OrbitHealthService(health), settings=settings) as (_, network),
+        ConnectionPool(TransportConfig(keep_alive_interval=interval), connector=network.connect) as pool,
+        HealthServiceStub(await pool.get_connection(WHERE)).watch(HealthCheckRequest()) as watch,
+    ):
+        await anext(watch)
+        await anyio.sleep(100)
+        health.set("", ServingStatus.NOT_SERVING)
+        assert (await anext(watch)).status == ServingStatus.NOT_SERVING
+    assert caplog.records == []
+
+
+async def test_both_sides_warn_of_too_many_pings_and_the_server_only_once_for_many_clients(caplog):
+    async with served(Echo(), codec=RawCodec()) as (server, network), AsyncExitStack() as stack:
+        for _ in range(3):
+            pool = await stack.enter_async_context(ConnectionPool(codec=RawCodec(), connector=network.connect))
+            await EchoStub(await pool.get_connection(WHERE)).unary(b"x")
+        await anyio.sleep(150)
+        assert not server.connections
+    warnings = [record for record in caplog.records if record.levelno == logging.WARNING]
+    [of_server] = [record.message for record in warnings if record.name == "orbit_net.server"]
+    assert "min_ping_interval (now 300.0 s)" in of_server
+    of_clients = [record.message for record in warnings if record.name == "orbit_net.client"]
+    assert len(of_clients) == 3
+    assert all(WHERE in text and "keep_alive_interval" in text for text in of_clients)
