@@ -243,6 +243,7 @@ class Connection:
     """
 
     _awaits_echo = False
+    _on_checked: Callable[[], None] | None = None
 
     def __init__(
         self,
@@ -334,6 +335,7 @@ class Connection:
                 self._timers.close()
                 self.writer.stop()
             self._ended.set()
+            self._end_check()
             self._fail_all(Failure(Status.UNAVAILABLE, str(self.error or "the connection was closed")))
             await close_stream(self._transport, _CLOSE_TIMEOUT)
             self.notify_owner()
@@ -408,6 +410,25 @@ class Connection:
         self.wake_writer()
         while self._awaits_echo and not self.closed:
             await self._ended.wait()
+
+    def _check_peer(self, on_checked: Callable[[], None]) -> None:
+        """Send a frame that the peer must acknowledge, unless one is unanswered. Does not block.
+
+        ``on_checked`` is called when anything arrives, or the connection ends.
+        """
+        if self._on_checked is None and self.lives and self._state.failure is None:
+            self._on_checked = on_checked
+            self.wire.outbox.settings([])
+            self.wake_writer()
+
+    @property
+    def _is_unanswered(self) -> bool:
+        return self._on_checked is not None
+
+    def _end_check(self) -> None:
+        on_checked, self._on_checked = self._on_checked, None
+        if on_checked is not None:
+            on_checked()
 
     def drain(self, reason: bytes = b"") -> None:
         """Send GOAWAY, reject new streams, and close when the open ones have finished."""
@@ -573,6 +594,8 @@ class Connection:
             if now - guard.now > UNSEEN_LAG:
                 guard.note_pause(stalled=max(0.0, upkeep.lateness(now)))
             wire.tick(now)
+            if self._on_checked is not None:
+                self._end_check()
             if upkeep.dormant:
                 upkeep.nudge()
             was_full = state.open_streams >= peer.max_concurrent_streams

@@ -24,7 +24,7 @@ from orbit_net.client import (
     WeightedRoundRobin,
 )
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import ConfigurationError, ConnectError, NetworkError, RpcError
+from orbit_net.errors import ConfigurationError, ConnectError, NetworkError, OrbitTimeout, RpcError
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.proto.orbit.transactions import TransactionMessageResponse
 from orbit_net.proto.orbit.transactions.services import TransactionServiceBase
@@ -361,8 +361,8 @@ async def test_cancelled_probe_call_lets_the_next_call_close_the_circuit_breaker
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
             await until(lambda: service.under_way)
-            with pytest.raises(RpcError, match=r"breaker.*node1:50051"):
-                await stub.unary(b"x")
+            with pytest.raises(OrbitTimeout, match=r"waiting for a probe.*node1:50051"):
+                await stub.unary(b"x", timeout=0.01)
             tasks.cancel_scope.cancel()
         async with stub.chat() as call:
             await call.send_message(b"x", end=True)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
@@ -44,10 +44,12 @@ class BreakerPolicy:
 
     An open circuit rejects calls for the time ``isolation``. The pool then tries to connect in the background, and
     reopens the circuit if that fails. Otherwise the circuit is half-open: one call at a time is allowed, and each
-    success doubles that limit. A streaming call is a success as soon as the server responds, however it ends.
+    success doubles that limit. Further calls wait, within their timeouts, and one of them starts every 0.25 s even
+    without a success. A streaming call is a success as soon as the server responds, however it ends.
 
     Args:
-        failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit.
+        failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit. A timeout of a
+            transaction message counts only if the node's connection is silent too.
         isolation: How long an open circuit rejects calls.
         max_isolation: If set, the isolation doubles on each reopening, up to this value.
         probes: The circuit closes once the limit on concurrent calls exceeds this.
@@ -76,6 +78,9 @@ class BreakerPolicy:
 
 _CLOSED, _HALF_OPEN = BreakerState.CLOSED, BreakerState.HALF_OPEN  # hot path: lookups on an enum are slow
 
+_NEW_PROBE: Final = 0.5
+"""Seconds that a probe gets to connect while calls wait for it: TCP, TLS and SETTINGS at a round trip of 150 ms."""
+
 
 class CircuitBreaker:
     """The circuit breaker of one endpoint. ``on_move(before, after)`` reports state changes and must not raise.
@@ -94,6 +99,8 @@ class CircuitBreaker:
         "_openings",
         "_policy",
         "_probing",
+        "_unanswered",
+        "_unanswered_since",
         "state",
     )
 
@@ -110,6 +117,8 @@ class CircuitBreaker:
         self._allowance = 0
         self._probing = 0
         self._last_probe = 0.0
+        self._unanswered = 0  # the probes that have started since the last success
+        self._unanswered_since = 0.0
 
     def refuses(self, now: float) -> bool:
         """Return whether the circuit rejects calls now. Does not consume a probe."""
@@ -130,11 +139,38 @@ class CircuitBreaker:
         if self.state is BreakerState.OPEN:
             self._enter(BreakerState.HALF_OPEN)
             self._allowance, self._probing = 1, 0
+            self._unanswered = 0
         elif self._probing >= self._allowance and now < self._last_probe + self._policy.isolation:
             return None  # but a probe that outlasts the isolation does not block further probes
-        self._probing += 1
         self._last_probe = now
+        return self.add_probe(now)
+
+    def add_probe(self, now: float) -> int:
+        """Return a ticket of the half-open circuit, whatever its limit."""
+        self._probing += 1
+        if not self._unanswered:
+            self._unanswered_since = now
+        self._unanswered += 1
         return self._generation
+
+    def has_new_probe(self, now: float) -> bool:
+        """Return whether the latest probe of :meth:`begin` may still be connecting to a healthy peer."""
+        return now < self._last_probe + _NEW_PROBE
+
+    def is_stalled(self, now: float) -> bool:
+        """Return whether as many probes as open a circuit have brought no success, for as long as an isolation."""
+        return self._unanswered >= self._policy.failures and now >= self._unanswered_since + self._policy.isolation
+
+    @property
+    def is_first_probe(self) -> bool:
+        """Whether the half-open circuit has allowed exactly one call so far."""
+        return self.state is _HALF_OPEN and self._allowance == self._unanswered == 1
+
+    def connected(self, ticket: int) -> None:
+        """Record that a probe has reached the peer without a call. That frees its slot, but proves no success."""
+        if ticket == self._generation:
+            self._probing -= 1
+            self._unanswered = 0
 
     def succeeded(self, ticket: int) -> None:
         """Record that the endpoint responded."""
@@ -143,6 +179,7 @@ class CircuitBreaker:
         self._failures = 0
         if self.state is _HALF_OPEN:
             self._probing -= 1
+            self._unanswered = 0
             # Ramp up gradually, so that a backlog does not overload a node that has just restarted.
             self._allowance *= 2
             if self._allowance > self._policy.probes:

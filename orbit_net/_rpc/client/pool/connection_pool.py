@@ -179,13 +179,18 @@ class ConnectionPool(Openable):
     async def aclose(self) -> None:
         """Close all connections; open calls fail with UNAVAILABLE."""
         self._check_loop("a connection pool")
-        self.closed = True
+        self._owner.check_home()
+        was_open, self.closed = self._owner.running and not self.closed, True
+        if was_open:
+            # Before any await: a cancellation or the end of the grace period must not leave calls waiting.
+            for endpoint in list(self._endpoints.values()):
+                endpoint.close()
         await self._owner.close(self._finish)
 
     async def _finish(self) -> None:
         with anyio.move_on_after(_CLOSE_GRACE):
-            for endpoint in self._endpoints.values():
-                await endpoint.close()
+            for endpoint in list(self._endpoints.values()):
+                await endpoint.wait_closed()
 
     @property
     def running(self) -> bool:
@@ -206,7 +211,7 @@ class ConnectionPool(Openable):
             resolver_for(endpoint)  # validate now instead of on the first call
         found = self.endpoint(endpoint)
         if found.breaker is not None and found.breaker.refuses(self._context.clock()):
-            raise ConnectError(f"the circuit breaker for {endpoint} is open after repeated failures")
+            raise ConnectError(found.rejection)
         found.ready()
         if connection is None:
             connection = self._connections[endpoint] = PooledConnection(self, endpoint)

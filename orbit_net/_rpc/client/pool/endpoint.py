@@ -14,12 +14,13 @@ from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.connectivity import Connectivity
-from orbit_net._rpc.client.pool.breaker import CircuitBreaker
+from orbit_net._rpc.client.pool.breaker import BreakerState, CircuitBreaker
 from orbit_net._rpc.client.pool.call_queue import CallQueue
+from orbit_net._rpc.client.pool.liveness import Liveness
+from orbit_net._rpc.client.pool.probe_queue import ProbeQueue
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
 from orbit_net._rpc.client.pool.traffic import EndpointTraffic
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
-from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.transport.sockets.redaction import without_credentials
 
 if TYPE_CHECKING:
@@ -27,11 +28,11 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._rpc.client.channel import Channel
-    from orbit_net._rpc.client.pool.breaker import BreakerPolicy, BreakerState
+    from orbit_net._rpc.client.pool.breaker import BreakerPolicy
     from orbit_net._rpc.client.pool.config import TransportConfig
     from orbit_net._rpc.client.pool.pooled_connection import PooledCall
     from orbit_net._rpc.client.transport import PendingCall
-    from orbit_net._rpc.transport.timers import Timers
+    from orbit_net._rpc.transport.timers import Timer, Timers
 
 _UNKNOWN_CAPACITY: Final = 100
 """The stream limit that is assumed until one connection knows it. Otherwise each early call would open a connection."""
@@ -43,6 +44,9 @@ MAX_UNUSED: Final = 600.0
 """Seconds after the last call at which probing stops: the endpoint may be gone for good."""
 _SLACK: Final = 1.0
 """Seconds that a probe waits in addition to the connect timeout."""
+_POLL: Final = 0.05
+"""Seconds between a probe's checks of a balancer that is reconnecting, which reports only success."""
+_CLOSED: Final = BreakerState.CLOSED  # hot path: lookups on an enum are slow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,44 +117,52 @@ class Endpoint:
         self.queue = CallQueue(self)
         self.probes: dict[PooledCall, PendingCall] = {}
         """The streaming calls that hold a probe slot of the half-open circuit, with their latest attempts."""
-        self.breaker = (
-            None if context.breaker is None else CircuitBreaker(context.breaker, partial(_on_breaker_change, name))
-        )
-        self._prober: Prober | None = None
-        if self.breaker is not None:
-            self._prober = Prober(self.breaker, self._next, context.clock, context.config.connect_timeout)
+        self.liveness = Liveness(self)
+        self.rejection = f"the circuit breaker for {name} is open after repeated failures"
+        """The error message of a call that the circuit breaker rejects."""
+        self.breaker: CircuitBreaker | None = None
+        if context.breaker is not None:
+            self.breaker = CircuitBreaker(context.breaker, partial(_on_breaker_change, name))
+            self.probe_queue = ProbeQueue(self, self.breaker)
+            self._prober = Prober(self, self.breaker)
 
     def ready(self) -> None:
         """Ensure that there is at least one channel. The first call connects it."""
         if not self.members:
             self.open()
 
-    def _next(self) -> Channel | None:
-        """Return the channel that the next call would use, for probing; None if the pool is closed."""
-        # A channel opened after the pool is closed would leak.
-        return None if self.context.is_closed() else self.take().channel
+    # --- the circuit breaker: only for an endpoint that has one -----------------------------------
+
+    @property
+    def is_reconnecting(self) -> bool:
+        """Whether the background probe is trying to reach the peer. No call gets a ticket meanwhile."""
+        return self._prober.is_running
 
     def begin(self, now: float) -> int | None:
-        """Return a circuit breaker ticket, or None if the breaker rejects the call."""
+        """Return a circuit breaker ticket, or None if the call may not start now."""
         assert self.breaker is not None
-        assert self._prober is not None
         self._prober.wanted_at = now
-        if self.probes:
-            self._check_probes()
+        if self.breaker.state is not _CLOSED:
+            self.check_probes()
+            self._prober.start_if_due(now)
+            if self._prober.is_running:
+                return None
         return self.breaker.begin(now)
 
-    def _check_probes(self) -> None:
+    def check_probes(self) -> None:
         """Count the probes whose response has arrived, but has not been read by the application."""
         for probe, attempt in list(self.probes.items()):
             probe.check_response(attempt.stream)
 
     def failed(self, ticket: int, now: float) -> None:
-        """Record a call that got no response. If the circuit opens, start probing in the background."""
+        """Record a probe or call that got no response. If the circuit opens, schedule the background probe."""
         assert self.breaker is not None
-        assert self._prober is not None
+        if self.context.is_closed():  # the pool itself has ended the call
+            return
         self.breaker.failed(ticket, now)
-        if self.breaker.isolated(now) is not None and not self.context.is_closed():
-            self._prober.begin(self.context.tasks)
+        self._prober.schedule()
+
+    # --- connections -----------------------------------------------------------------------------
 
     def usable(self) -> list[Member]:
         """Return the members that have not expired.
@@ -226,19 +238,23 @@ class Endpoint:
         """Return whether the endpoint has no connections and has been unused for ``max_age`` seconds."""
         return not self.members and self.context.clock() - self.tally.last_used >= max_age
 
-    async def close(self) -> None:
-        """Close all connections and wait for them to end."""
-        # Close them all first, so that they drain concurrently.
+    def close(self) -> None:
+        """Close all connections, and fail the calls that are open or waiting. The pool must be marked as closed."""
         for member in self.members:
             member.channel.close()
+        if self.breaker is not None:
+            self.probe_queue.serve()
         if observed.connections is not None:
             self._emit(closed=len(self.members))
+
+    async def wait_closed(self) -> None:
+        """Wait for the closed connections to end."""
         for member in self.members:
             await member.channel.transport.wait_idle()
 
     def stats(self) -> EndpointStats:
         """Return a snapshot of the endpoint's statistics."""
-        self._check_probes()
+        self.check_probes()
         tally, breaker, traffic = self.tally, self.breaker, self.traffic
         return EndpointStats(
             total_requests=tally.started,
@@ -265,57 +281,79 @@ def _on_breaker_change(name: str, before: BreakerState, after: BreakerState) -> 
 
 
 class Prober:
-    """Connects to an endpoint each time its isolation ends, until that succeeds or the endpoint is unused.
+    """Tries to reach the peer of ``endpoint`` each time its isolation ends, until that succeeds or it is unused.
 
     Success only leaves the circuit half-open; calls must close it.
     """
 
-    def __init__(
-        self, breaker: CircuitBreaker, channel: Callable[[], Channel | None], clock: Callable[[], float], limit: float
-    ) -> None:
-        self.wanted_at = clock()
+    def __init__(self, endpoint: Endpoint, breaker: CircuitBreaker) -> None:
+        self.wanted_at = endpoint.context.clock()
         """The time of the last call, whether or not the breaker allowed it."""
+        self.is_running = False
+        self._endpoint = endpoint
         self._breaker = breaker
-        self._channel = channel
-        self._clock = clock
-        self._limit = limit + _SLACK
-        self._runs = False
+        self._context = endpoint.context
+        self._timer: Timer | None = None
 
-    def begin(self, tasks: Tasks) -> None:
-        """Start probing while the circuit is open, unless already doing so. Does not block."""
-        if not self._runs:
-            self._runs = True
-            start_shared(tasks, self._run)
+    def schedule(self) -> None:
+        """Schedule a probe for the end of the isolation, unless there is one."""
+        timers, wait = self._context.timers, self._breaker.isolated(self._context.clock())
+        if self._timer is None and wait is not None:
+            self._timer = timers.add(timers.now() + wait, self)
 
-    async def _run(self) -> None:
-        # This task inherited the context of the failed call, whose deadline must not apply.
-        inherited_deadline.set(None)
+    def expire(self) -> None:
+        """Start the scheduled probe. Called by the timer."""
+        self._timer = None
+        now = self._context.clock()
+        if now - self.wanted_at > MAX_UNUSED or self._context.is_closed():
+            return
+        if self._breaker.refuses(now):  # the pool's clock may lag behind the event loop's
+            self.schedule()
+        else:
+            self._start(now)
+
+    def start_if_due(self, now: float) -> None:
+        """Start the scheduled probe ahead of its timer. A call in its place could wait long for a peer that is down."""
+        if self._timer is not None and not self._breaker.refuses(now):
+            self._context.timers.cancel(self._timer)
+            self._timer = None
+            self._start(now)
+
+    def _start(self, now: float) -> None:
+        self.is_running = True
+        start_shared(self._context.tasks, self._run, self._breaker.begin(now), now)
+
+    async def _run(self, ticket: int, began: float) -> None:
+        endpoint = self._endpoint
         try:
-            while (wait := self._breaker.isolated(self._clock())) is not None:
-                await anyio.sleep(wait)
-                began = self._clock()
-                if began - self.wanted_at > MAX_UNUSED:
-                    return
-                ticket = self._breaker.begin(began)
-                channel = None if ticket is None else self._channel()
-                if ticket is None or channel is None:
-                    continue
-                # Not succeeded(): accepting a connection does not prove that calls work.
-                if await self._reaches(channel):
-                    _log.info("%s is reachable again", channel.target)
-                    self._breaker.abandoned(ticket)
-                else:
-                    self._breaker.failed(ticket, began)
+            # A channel opened after the pool is closed would leak.
+            is_reached = not self._context.is_closed() and await self._reaches(endpoint.take().channel)
         finally:
-            self._runs = False
+            self.is_running = False
+        if is_reached:
+            _log.info("%s is reachable again", without_credentials(endpoint.name))
+            self._breaker.connected(ticket)
+        else:
+            endpoint.failed(ticket, began)
+        endpoint.probe_queue.serve()
 
     async def _reaches(self, channel: Channel) -> bool:
-        channel.connect_now()
-        state = channel.state
-        with anyio.move_on_after(self._limit):
-            while state in (Connectivity.IDLE, Connectivity.CONNECTING):
-                state = await channel.wait_for_state_change(state)
-        return state is Connectivity.READY
+        liveness = self._endpoint.liveness
+        with anyio.move_on_after(self._context.config.connect_timeout + _SLACK):
+            if channel.state is Connectivity.READY:
+                await liveness.confirm()
+            channel.connect_now()
+            while (state := channel.state) is not Connectivity.READY:
+                if state in (Connectivity.IDLE, Connectivity.CONNECTING):
+                    await channel.wait_for_state_change(state)
+                elif any(one.state is Connectivity.CONNECTING for one in channel.transport.subchannels):
+                    await anyio.sleep(_POLL)
+                else:
+                    return False
+            return True
+        if not liveness.is_responsive:
+            liveness.drain()  # the peer may be back, and reachable only by a new connection
+        return False
 
     def __repr__(self) -> str:
-        return f"<Prober {'running' if self._runs else 'idle'}>"
+        return f"<Prober {'running' if self.is_running else 'idle'}>"

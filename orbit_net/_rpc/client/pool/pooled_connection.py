@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.betterproto_compat import CallMaker
+from orbit_net._rpc.client.lifecycle import Call
 from orbit_net._rpc.client.pool.breaker import BreakerState
 from orbit_net._rpc.client.pool.traffic import ByteCount
 from orbit_net._rpc.http2.non_grpc_body import http_fault
 from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net._rpc.transport.stream import Failure
+from orbit_net.errors import NetworkError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.stream import AttemptStream
     from orbit_net._rpc.client.transport import PendingCall
     from orbit_net._rpc.http2.metadata import MetadataLike
+    from orbit_net._rpc.transport.timers import Timer
     from orbit_net.errors import OrbitError
 
 
@@ -34,6 +37,9 @@ Reply = TypeVar("Reply")
 _OK: Final = Status.OK
 _UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
 """The statuses that count as circuit breaker failures. Any other shows that the endpoint is responding."""
+_ACTOR_METHODS: Final = "/orbit.transactions.TransactionService/"
+"""The prefix of the methods that address single actors. Their timeouts may be the fault of one actor, so they count as
+circuit breaker failures only if the node is silent too. Halfway to its timeout, such a call has the node checked."""
 
 
 class PooledCall:
@@ -45,20 +51,28 @@ class PooledCall:
 
     __slots__ = (
         "_began",
+        "_check",
         "_endpoint",
         "_hedged",
+        "_is_for_actor",
+        "_is_held",
         "_pinned",
         "_pool",
+        "_rejection",
         "_request_stream",
         "_response_stream",
         "_starved",
+        "_submitted_at",
         "_ticket",
+        "_was_delayed",
         "member",
         "meter",
         "tally",
     )
 
-    def __init__(self, pool: ConnectionPool, endpoint: Endpoint, member: Member, cardinality: Cardinality) -> None:
+    def __init__(
+        self, pool: ConnectionPool, endpoint: Endpoint, member: Member, method: str, cardinality: Cardinality
+    ) -> None:
         self._pool = pool
         self._endpoint = endpoint
         self.member = member
@@ -71,6 +85,14 @@ class PooledCall:
         self._hedged = False
         self._starved = False
         """Whether the latest attempt timed out in the queue, which says nothing about the server."""
+        self._is_held = False
+        """Whether the call has started, but still needs a ticket of the half-open circuit."""
+        self._was_delayed = False
+        """Whether it has spent a part of its timeout behind other probes."""
+        self._rejection: str | None = None
+        self._is_for_actor = method.startswith(_ACTOR_METHODS)
+        self._submitted_at = 0.0
+        self._check: Timer | None = None
 
     # --- the transport ---------------------------------------------------------------------------
 
@@ -87,6 +109,14 @@ class PooledCall:
     def submit(self, call: PendingCall) -> None:
         """Start an attempt on the call's connection if that has a free stream and no call waits, else queue it."""
         endpoint, self._starved = self._endpoint, False
+        if self._is_held:
+            if self._rejection is None:
+                endpoint.probe_queue.add(self, call)
+            else:  # a further hedged attempt
+                self.reject(call, self._rejection)
+            return
+        if self._is_for_actor and self._ticket is not None:
+            self._schedule_check(call)
         if (self._response_stream or self._request_stream) and self._ticket is not None:
             assert endpoint.breaker is not None
             if endpoint.breaker.state is BreakerState.HALF_OPEN:
@@ -96,10 +126,15 @@ class PooledCall:
 
     def withdraw(self, call: PendingCall) -> None:
         """Remove an attempt from the queue, if it is there."""
-        self._endpoint.queue.withdraw(call)
+        if self._is_held:
+            self._endpoint.probe_queue.withdraw(call)
+        else:
+            self._endpoint.queue.withdraw(call)
 
     def _report_timeout(self, call: PendingCall) -> str | None:
         """Return what ``call``, which has timed out, was waiting for. A shortage of streams is also logged."""
+        if self._is_held:
+            return f"the call was waiting for a probe of the half-open circuit breaker for {self._endpoint.name}"
         shortage = self._endpoint.queue.report_timeout(call)
         self._starved = shortage is not None
         return shortage or self._endpoint.queue.report_connecting(call)
@@ -123,6 +158,53 @@ class PooledCall:
             member.pins -= 1
         self._pinned = ()
 
+    # --- the circuit breaker ---------------------------------------------------------------------
+
+    def admit(self, call: PendingCall, ticket: int) -> None:
+        """Start an attempt that has waited for ``ticket``."""
+        assert self._endpoint.breaker is not None
+        self._ticket = ticket
+        self._is_held = False
+        self._was_delayed = not self._endpoint.breaker.is_first_probe
+        self.submit(call)
+
+    def reject(self, call: PendingCall, reason: str) -> None:
+        """Fail an attempt that has waited for a ticket. As for a call that is rejected at its start, that is final."""
+        self._rejection = reason
+        if isinstance(call, Call):
+            call.finish(Failure(Status.UNAVAILABLE, reason, urgent=True))
+        else:
+            call.refuse(NetworkError(reason))
+
+    def _schedule_check(self, call: PendingCall) -> None:
+        timers = self._endpoint.context.timers
+        if self._check is not None:
+            timers.cancel(self._check)
+        now = self._submitted_at = timers.now()
+        if isinstance(call, Call) and (deadline := call.attempt_deadline) is not None:
+            self._check = timers.add((now + deadline) / 2, self)
+
+    def expire(self) -> None:
+        """Check the peer, unless it has sent something during this attempt. Called by the timer."""
+        if not self._endpoint.liveness.has_input_since(self._submitted_at):
+            self._endpoint.liveness.check()
+
+    def _judge_failure(self, ticket: int, status: Status | None, now: float) -> None:
+        """Report a call that did not end with OK to the circuit breaker."""
+        endpoint, is_timeout = self._endpoint, status is Status.DEADLINE_EXCEEDED
+        breaker, liveness = endpoint.breaker, endpoint.liveness
+        assert breaker is not None
+        if status in (None, Status.CANCELLED) or self._starved or (is_timeout and self._was_delayed):
+            breaker.abandoned(ticket)
+        elif status not in _UNANSWERED:
+            breaker.succeeded(ticket)
+        elif is_timeout and self._is_for_actor and liveness.has_input_since(self._submitted_at):
+            breaker.succeeded(ticket)
+        elif is_timeout and self._is_for_actor and self._check is not None and liveness.is_responsive:
+            breaker.abandoned(ticket)  # too soon after the previous check for one of its own
+        else:
+            endpoint.failed(ticket, now)
+
     def check_response(self, stream: AttemptStream | None) -> None:
         """Count a streaming call as a success for the circuit breaker if the server has responded. Idempotent.
 
@@ -138,6 +220,8 @@ class PooledCall:
             assert endpoint.breaker is not None
             endpoint.probes.pop(self, None)
             endpoint.breaker.succeeded(ticket)
+            if endpoint.probe_queue.waiting:
+                endpoint.probe_queue.serve()
 
     # --- the watcher -----------------------------------------------------------------------------
 
@@ -150,9 +234,9 @@ class PooledCall:
         if endpoint.breaker is not None:
             self._ticket = endpoint.begin(now)
             if self._ticket is None:
-                return Failure(
-                    Status.UNAVAILABLE, f"the circuit breaker for {endpoint.name} is open after repeated failures"
-                )
+                if not endpoint.probe_queue.accepts(now, is_for_actor=self._is_for_actor):
+                    return Failure(Status.UNAVAILABLE, endpoint.rejection)
+                self._is_held = True
         # Picked and counted together: calls that are created before any of them starts must see each other's load.
         member = self.member = endpoint.take()
         member.active += 1
@@ -173,21 +257,23 @@ class PooledCall:
             self._unpin()
         if endpoint.probes:
             endpoint.probes.pop(self, None)
+        if self._check is not None:
+            endpoint.context.timers.cancel(self._check)
         # An abandoned call is neither a server error nor a latency sample.
         ok = status is _OK
         left = not ok and status in (None, Status.CANCELLED)
-        seconds = None if left or self._response_stream else now - self._began
+        seconds = None if left or self._response_stream or self._rejection else now - self._began
         for tally in (self.tally, endpoint.tally, endpoint.context.tally):
             tally.ended(status, now, seconds)
         endpoint.traffic.count(self.meter, now, failed=not (ok or left))
         if endpoint.breaker is not None and self._ticket is not None:
             ticket, self._ticket = self._ticket, None
-            if left or self._starved:
-                endpoint.breaker.abandoned(ticket)
-            elif not ok and status in _UNANSWERED:  # hot path: hashing an enum is slow
-                endpoint.failed(ticket, now)
-            else:
+            if ok:
                 endpoint.breaker.succeeded(ticket)
+            else:
+                self._judge_failure(ticket, status, now)
+            if endpoint.probe_queue.waiting:
+                endpoint.probe_queue.serve()
 
 
 @set_module("orbit_net.client")
@@ -214,13 +300,14 @@ class PooledConnection(CallMaker):
 
         Each attempt takes the first free stream on any connection to the endpoint. The pool's ``request_timeout``
         limits each attempt of a call with a unary response. While the endpoint's circuit breaker is open, the call
-        fails with UNAVAILABLE when it starts. Raises :class:`NetworkError` if the pool is closed.
+        fails with UNAVAILABLE when it starts, and while it is half-open, the call may wait for its turn. The call may
+        run more than once on the server, unless ``retry=False``. Raises :class:`NetworkError` if the pool is closed.
         """
         endpoint = self._pool.endpoint(self.target)
         if not endpoint.members:
             endpoint.open()
         member = endpoint.members[-1]
-        watcher = PooledCall(self._pool, endpoint, member, cardinality)
+        watcher = PooledCall(self._pool, endpoint, member, name, cardinality)
         stream = member.channel.request(
             name,
             cardinality,
