@@ -32,8 +32,8 @@ class CallStats:
     """Counters of started, succeeded and failed calls.
 
     A call counts once, however many attempts it has and even if it never reached a server. A call that a circuit
-    breaker rejects is not counted. ``left`` counts the calls that their caller cancelled; they are included in
-    ``failed``, but not in ``errors``.
+    breaker rejects at its start counts for its pool, but for no channel. ``left`` counts the calls that their caller
+    cancelled; they are included in ``failed``, but not in ``errors``.
 
     ``started_at`` is the start of the latest call, in seconds since the epoch. ``last_used`` is the time of the latest
     activity, on the clock of the pool or channel that keeps the counters. ``latency`` is a moving average in seconds, 0

@@ -135,6 +135,7 @@ class CallState(IntEnum):
 
 # Hot path: on Python 3.11, looking a member up on its enum costs as much as a function call.
 _IDLE, _PICKING, _ACTIVE, _BACKOFF, _FAILED, DELIVERED, _CLOSED = CallState
+_CANCELLED: Final = Status.CANCELLED
 
 _ABORTED: Final = Failure(Status.CANCELLED, "the request iterator failed", urgent=True)
 """Failure of a call that user code ended with an exception. That exception is raised instead of an RpcError."""
@@ -748,6 +749,12 @@ class Call:
             if throttle is not None and outcome.status is Status.OK:
                 throttle.succeeded()  # once per call (gRFC A6, "Throttling")
 
+    @property
+    def _was_ended_by_server(self) -> bool:
+        """Whether the status of this call, which has ended, came in trailers or from RST_STREAM."""
+        failure = self.failure or (None if self.stream is None else self.stream.failure)
+        return failure is None or failure.error_code is not None
+
     def close(self) -> None:
         """Release the stream, the timers and the replay buffer. Idempotent.
 
@@ -759,9 +766,12 @@ class Call:
             watcher, self._watcher = self._watcher, None
             if self.recorder is not None:
                 self.recorder.add_bytes(getattr(watcher, "meter", None))
+            status = final_status(stream, self.failure, self.attempt_deadline)
             if self.pooled is not None:
                 self.pooled.check_response(stream)  # the application may never have read it
-            watcher.ended(final_status(stream, self.failure, self.attempt_deadline))
+                if status is _CANCELLED and self._was_ended_by_server:
+                    status = Status.UNKNOWN  # an error: to a pool, CANCELLED means that the caller has left
+            watcher.ended(status)
         delivered = self.state >= DELIVERED
         if not (delivered and stream is not None and stream.ended and not stream.inbox):
             self.finish(CLOSED if stream is None or stream.failure is None else stream.failure)

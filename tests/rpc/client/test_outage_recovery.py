@@ -196,8 +196,8 @@ async def test_circuit_breaker_stays_open_for_a_hung_server_until_it_responds_ag
     config = TransportConfig(request_timeout=1.0, retry_attempts=0)
     async with node(service) as there, pooled(there, config) as (pool, stub):
         await calling(stub, 120.0)
-        stats = await pool.get_stats()
-        assert stats.total_requests < 5 + 120 / DEFAULT.isolation + 2
+        [connection] = (await pool.get_stats()).endpoints[WHERE].connections
+        assert connection.requests < 5 + 120 / DEFAULT.isolation + 2
         service.well = True
         assert await first_answer(stub) <= SOON
 

@@ -344,7 +344,7 @@ async def test_pool_circuit_breaker_isolates_only_the_failing_endpoint_until_it_
         assert await stub.having(wait_for_ready=True).unary(b"x", timeout=10) == b"x"
         stats = await pool.get_stats()
         assert stats.endpoints[ONE].breaker is BreakerState.CLOSED
-        assert stats.total_requests == 4
+        assert (stats.total_requests, stats.total_errors) == (6, 4)
 
 
 async def test_cancelled_probe_call_lets_the_next_call_close_the_circuit_breaker():

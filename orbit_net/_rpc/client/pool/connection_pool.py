@@ -202,7 +202,7 @@ class ConnectionPool(Openable):
 
         Pass it to a stub like a channel. Each call uses an underlying connection with a free stream, and the first call
         connects. Raises :class:`ConfigurationError` for an invalid endpoint, and :class:`ConnectError` while the
-        endpoint's circuit breaker is open.
+        endpoint's circuit breaker is open. The statistics count that as a failed request.
         """
         self._check_loop("a connection pool")
         await anyio.lowlevel.checkpoint()
@@ -210,7 +210,8 @@ class ConnectionPool(Openable):
         if connection is None:
             resolver_for(endpoint)  # validate now instead of on the first call
         found = self.endpoint(endpoint)
-        if found.breaker is not None and found.breaker.refuses(self._context.clock()):
+        if found.breaker is not None and found.breaker.refuses(now := self._context.clock()):
+            found.count_rejection(now)
             raise ConnectError(found.rejection)
         found.ready()
         if connection is None:
@@ -267,7 +268,7 @@ class ConnectionPool(Openable):
         tally = self._context.tally
         endpoints = {name: endpoint.stats() for name, endpoint in self._endpoints.items()}
         return PoolStats(
-            total_connections=sum(len(endpoint.connections) for endpoint in endpoints.values()),
+            total_connections=sum(member.is_open for endpoint in self._endpoints.values() for member in endpoint.members),
             total_requests=tally.started,
             total_errors=tally.errors,
             average_latency_ms=tally.latency * 1_000,

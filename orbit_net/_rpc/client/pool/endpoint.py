@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, replace
-from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.aio.tasks import start_shared
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.connectivity import Connectivity
@@ -19,9 +19,10 @@ from orbit_net._rpc.client.pool.call_queue import CallQueue
 from orbit_net._rpc.client.pool.liveness import Liveness
 from orbit_net._rpc.client.pool.probe_queue import ProbeQueue
 from orbit_net._rpc.client.pool.stats import ConnectionStats, EndpointStats
-from orbit_net._rpc.client.pool.traffic import EndpointTraffic
+from orbit_net._rpc.client.pool.traffic import ByteCount, EndpointTraffic
 from orbit_net._rpc.client.subchannel import Subchannel, queue_of
 from orbit_net._rpc.transport.sockets.redaction import without_credentials
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,6 +93,15 @@ class Member:
         """Return the connection's limit on concurrent streams; None until the server's SETTINGS arrive."""
         return self.channel.transport.capacity
 
+    @property
+    def is_open(self) -> bool:
+        """Whether the member is connected, or is new and has not tried to connect."""
+        subchannels = self.channel.transport.subchannels
+        if any(one.connection is not None or one.streams for one in subchannels):
+            return True
+        has_tried = self.tally.started or any(one.last_error or one.counters for one in subchannels)
+        return self.channel.state is Connectivity.IDLE and not has_tried
+
     def close(self) -> None:
         """Close the connection."""
         self.channel.close()
@@ -118,11 +128,11 @@ class Endpoint:
         self.probes: dict[PooledCall, PendingCall] = {}
         """The streaming calls that hold a probe slot of the half-open circuit, with their latest attempts."""
         self.liveness = Liveness(self)
-        self.rejection = f"the circuit breaker for {name} is open after repeated failures"
-        """The error message of a call that the circuit breaker rejects."""
         self.breaker: CircuitBreaker | None = None
         if context.breaker is not None:
-            self.breaker = CircuitBreaker(context.breaker, partial(_on_breaker_change, name))
+            self.breaker = CircuitBreaker(context.breaker, self._on_breaker_change)
+            self._cause = ""
+            self._log_limiter = KeyedLogRateLimiter()
             self.probe_queue = ProbeQueue(self, self.breaker)
             self._prober = Prober(self, self.breaker)
 
@@ -137,6 +147,19 @@ class Endpoint:
     def is_reconnecting(self) -> bool:
         """Whether the background probe is trying to reach the peer. No call gets a ticket meanwhile."""
         return self._prober.is_running
+
+    @property
+    def rejection(self) -> str:
+        """The error message of a call that the circuit breaker rejects."""
+        return f"the circuit breaker for {self.name} is open after repeated failures; the last one: {self._cause}"
+
+    def count_rejection(self, now: float) -> None:
+        """Count a call that is rejected before it starts. It is an error, but neither has a latency nor a connection."""
+        self._prober.wanted_at = now
+        for tally in (self.tally, self.context.tally):
+            tally.begun(now)
+            tally.ended(Status.UNAVAILABLE, now)
+        self.traffic.count(ByteCount(), now, failed=True)
 
     def begin(self, now: float) -> int | None:
         """Return a circuit breaker ticket, or None if the call may not start now."""
@@ -154,13 +177,39 @@ class Endpoint:
         for probe, attempt in list(self.probes.items()):
             probe.check_response(attempt.stream)
 
-    def failed(self, ticket: int, now: float) -> None:
+    def failed(self, ticket: int, now: float, cause: str) -> None:
         """Record a probe or call that got no response. If the circuit opens, schedule the background probe."""
         assert self.breaker is not None
         if self.context.is_closed():  # the pool itself has ended the call
             return
+        self._cause = cause
         self.breaker.failed(ticket, now)
         self._prober.schedule()
+
+    def reached(self, ticket: int) -> None:
+        """Record that the background probe has reached the peer."""
+        assert self.breaker is not None
+        self.breaker.connected(ticket)
+        level = self._log_limiter.level(BreakerState.HALF_OPEN, self.context.timers.now(), logging.INFO)
+        _log.log(level, "%s is reachable again", self.name, extra={"peer": self.name})
+
+    def _on_breaker_change(self, before: BreakerState, after: BreakerState) -> None:
+        name, now = without_credentials(self.name), self.context.timers.now()
+        if after is BreakerState.OPEN:
+            _log.log(
+                self._log_limiter.level(after, now),
+                "the circuit breaker for %s is open and rejects calls, after repeated failures; the last one: %s",
+                name,
+                self._cause,
+                extra={"peer": name},
+            )
+        elif after is _CLOSED:
+            level = self._log_limiter.level(after, now, logging.INFO)
+            _log.log(level, "the circuit breaker for %s is closed again", name, extra={"peer": name})
+        if observed.connections is not None:
+            from orbit_net._rpc.client.state_stats import emit_breaker  # noqa: PLC0415 - lazy import
+
+            emit_breaker(name, before, after)
 
     # --- connections -----------------------------------------------------------------------------
 
@@ -273,13 +322,6 @@ class Endpoint:
         return f"<Endpoint {without_credentials(self.name)} {connections}, {self.breaker!r}>"
 
 
-def _on_breaker_change(name: str, before: BreakerState, after: BreakerState) -> None:
-    if observed.connections is not None:
-        from orbit_net._rpc.client.state_stats import emit_breaker  # noqa: PLC0415 - lazy import
-
-        emit_breaker(without_credentials(name), before, after)
-
-
 class Prober:
     """Tries to reach the peer of ``endpoint`` each time its isolation ends, until that succeeds or it is unused.
 
@@ -325,16 +367,17 @@ class Prober:
 
     async def _run(self, ticket: int, began: float) -> None:
         endpoint = self._endpoint
+        if self._context.is_closed():  # a channel that is opened now would leak
+            return
+        channel = endpoint.take().channel
         try:
-            # A channel opened after the pool is closed would leak.
-            is_reached = not self._context.is_closed() and await self._reaches(endpoint.take().channel)
+            is_reached = await self._reaches(channel)
         finally:
             self.is_running = False
         if is_reached:
-            _log.info("%s is reachable again", without_credentials(endpoint.name))
-            self._breaker.connected(ticket)
+            endpoint.reached(ticket)
         else:
-            endpoint.failed(ticket, began)
+            endpoint.failed(ticket, began, str(channel.transport.last_error or "the peer did not respond"))
         endpoint.probe_queue.serve()
 
     async def _reaches(self, channel: Channel) -> bool:

@@ -203,7 +203,8 @@ class PooledCall:
         elif is_timeout and self._is_for_actor and self._check is not None and liveness.is_responsive:
             breaker.abandoned(ticket)  # too soon after the previous check for one of its own
         else:
-            endpoint.failed(ticket, now)
+            assert status is not None
+            endpoint.failed(ticket, now, str(self.last_error or f"a call ended with {status.name}"))
 
     def check_response(self, stream: AttemptStream | None) -> None:
         """Count a streaming call as a success for the circuit breaker if the server has responded. Idempotent.
@@ -235,6 +236,7 @@ class PooledCall:
             self._ticket = endpoint.begin(now)
             if self._ticket is None:
                 if not endpoint.probe_queue.accepts(now, is_for_actor=self._is_for_actor):
+                    endpoint.count_rejection(now)
                     return Failure(Status.UNAVAILABLE, endpoint.rejection)
                 self._is_held = True
         # Picked and counted together: calls that are created before any of them starts must see each other's load.

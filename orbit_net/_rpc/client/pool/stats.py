@@ -33,6 +33,7 @@ class EndpointStats:
     """Statistics of one endpoint of a pool. The totals include connections that have been closed.
 
     Attributes:
+        connections: Each connection that the pool keeps, also while it is lost or cannot be established.
         breaker: The circuit breaker's state; None if it is disabled.
         error_rate: The fraction of the last minute's calls that failed, not counting cancellation as failure.
         request_sizes: A histogram of bytes sent per call, after compression, keyed by each bucket's upper bound: ``{0:
@@ -55,7 +56,12 @@ class EndpointStats:
 class PoolStats:
     """A snapshot of a pool's open connections, and its totals since it was created.
 
-    ``average_latency_ms`` is a moving average (alpha 0.1) over calls with a unary response, including their retries.
+    Attributes:
+        total_connections: The connections that are established, and new ones that have not tried to connect yet.
+        total_requests: The calls that have started, including those that a circuit breaker has rejected.
+        total_errors: Those of them that have failed, unless their caller cancelled them.
+        average_latency_ms: A moving average (alpha 0.1) over calls with a unary response, including their retries.
+            Rejected calls are left out.
     """
 
     total_connections: int
