@@ -267,6 +267,6 @@ class PingStrikes:
                 raise RemoteProtocolError(TOO_MANY_PINGS.decode(), ErrorCodes.ENHANCE_YOUR_CALM)
 
 
-def is_too_many_pings(error: BaseException) -> bool:
+def is_too_many_pings(error: object) -> bool:
     """Return whether ``error`` is the one with which :class:`PingStrikes` ends a connection."""
     return isinstance(error, RemoteProtocolError) and str(error) == TOO_MANY_PINGS.decode()

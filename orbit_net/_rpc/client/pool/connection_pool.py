@@ -268,7 +268,9 @@ class ConnectionPool(Openable):
         tally = self._context.tally
         endpoints = {name: endpoint.stats() for name, endpoint in self._endpoints.items()}
         return PoolStats(
-            total_connections=sum(member.is_open for endpoint in self._endpoints.values() for member in endpoint.members),
+            total_connections=sum(
+                member.is_open for endpoint in self._endpoints.values() for member in endpoint.members
+            ),
             total_requests=tally.started,
             total_errors=tally.errors,
             average_latency_ms=tally.latency * 1_000,

@@ -154,7 +154,7 @@ class Endpoint:
         return f"the circuit breaker for {self.name} is open after repeated failures; the last one: {self._cause}"
 
     def count_rejection(self, now: float) -> None:
-        """Count a call that is rejected before it starts. It is an error, but neither has a latency nor a connection."""
+        """Count a call that is rejected before it starts. It is an error without a latency or a connection."""
         self._prober.wanted_at = now
         for tally in (self.tally, self.context.tally):
             tally.begun(now)

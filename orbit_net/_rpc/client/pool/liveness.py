@@ -63,6 +63,6 @@ class Liveness:
             await self._changed.wait()
 
     def drain(self) -> None:
-        """Start no more calls on the present connections. Their open calls continue, in case the peer is only paused."""
+        """Start no more calls on the present connections. Open calls continue, in case the peer is only paused."""
         for subchannel in self._subchannels():
             subchannel.leave()

@@ -189,22 +189,26 @@ class PooledCall:
         if not self._endpoint.liveness.has_input_since(self._submitted_at):
             self._endpoint.liveness.check()
 
+    @property
+    def _is_only_actor_slow(self) -> bool:
+        """Whether this call, which has timed out, is for an actor whose node still responds."""
+        if not self._is_for_actor:
+            return False
+        liveness = self._endpoint.liveness
+        # The check that was due halfway is left out if another has just been answered.
+        return liveness.has_input_since(self._submitted_at) or (self._check is not None and liveness.is_responsive)
+
     def _judge_failure(self, ticket: int, status: Status | None, now: float) -> None:
         """Report a call that did not end with OK to the circuit breaker."""
-        endpoint, is_timeout = self._endpoint, status is Status.DEADLINE_EXCEEDED
-        breaker, liveness = endpoint.breaker, endpoint.liveness
+        breaker = self._endpoint.breaker
         assert breaker is not None
-        if status in (None, Status.CANCELLED) or self._starved or (is_timeout and self._was_delayed):
+        is_timeout = status is Status.DEADLINE_EXCEEDED
+        if status is None or status is Status.CANCELLED or self._starved or (is_timeout and self._was_delayed):
             breaker.abandoned(ticket)
-        elif status not in _UNANSWERED:
+        elif status not in _UNANSWERED or (is_timeout and self._is_only_actor_slow):
             breaker.succeeded(ticket)
-        elif is_timeout and self._is_for_actor and liveness.has_input_since(self._submitted_at):
-            breaker.succeeded(ticket)
-        elif is_timeout and self._is_for_actor and self._check is not None and liveness.is_responsive:
-            breaker.abandoned(ticket)  # too soon after the previous check for one of its own
         else:
-            assert status is not None
-            endpoint.failed(ticket, now, str(self.last_error or f"a call ended with {status.name}"))
+            self._endpoint.failed(ticket, now, str(self.last_error or f"a call ended with {status.name}"))
 
     def check_response(self, stream: AttemptStream | None) -> None:
         """Count a streaming call as a success for the circuit breaker if the server has responded. Idempotent.
