@@ -47,15 +47,18 @@ class Method(NamedTuple):
         parameters: The names of the arguments that it is called with, by position.
         is_plain: Whether it must have done its work when it returns.
         is_required: Whether every use of the object needs it.
+        keywords: The names of the arguments that it is called with, by keyword.
     """
 
     name: str
     parameters: tuple[str, ...] = ()
     is_plain: bool = True
     is_required: bool = True
+    keywords: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        return f"{self.name}({', '.join(self.parameters)})"
+        arguments = [*self.parameters, *(f"{keyword}=..." for keyword in self.keywords)]
+        return f"{self.name}({', '.join(arguments)})"
 
 
 def implements(name: str, value: Any, expected: str, methods: Iterable[Method]) -> None:
@@ -72,7 +75,7 @@ def implements(name: str, value: Any, expected: str, methods: Iterable[Method]) 
         names = ", ".join(map(str, lacking))
         raise ConfigurationError(f"{name} is of type {owner}, which lacks {names}; it must be {expected}")
     for method, function in present.items():
-        if not _accepts(function, len(method.parameters)):
+        if not _accepts(function, method):
             # A class works as it is if its methods are static.
             if is_class:
                 raise ConfigurationError(f"{name} is the class {owner}; pass an instance: {owner}(...)")
@@ -227,8 +230,8 @@ def _definition_of(function: Any) -> FunctionType | None:
     return function if type(function) is FunctionType else None
 
 
-def _accepts(function: Any, count: int) -> bool:
-    """Return whether a function can be called with ``count`` positional arguments. True if that is unknown."""
+def _accepts(function: Any, method: Method) -> bool:
+    """Return whether a function can be called with the arguments of ``method``. True if that is unknown."""
     defined = function.__func__ if type(function) is MethodType else function
     if type(defined) is not FunctionType:
         return True
@@ -237,7 +240,7 @@ def _accepts(function: Any, count: int) -> bool:
     except (TypeError, ValueError):
         return True
     try:
-        parameters.bind(*[None] * count)
+        parameters.bind(*method.parameters, **dict.fromkeys(method.keywords))
     except TypeError:
         return False
     return True

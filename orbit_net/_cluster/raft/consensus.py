@@ -91,7 +91,7 @@ def _check_members(node_id: NodeId, cluster_nodes: Any) -> None:
 
 
 _TRANSPORT: Final = (
-    Method("run", ("receiver",), is_plain=False, is_required=False),
+    Method("run", ("receiver",), is_plain=False, is_required=False, keywords=("task_status",)),
     Method("send", ("message",), is_required=False),  # a cluster of one node sends nothing
 )
 

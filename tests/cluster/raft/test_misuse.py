@@ -174,3 +174,20 @@ async def test_voter_without_an_address_is_named_but_not_while_the_address_may_s
     [warning] = [text for text in caplog.messages if "no address" in text]
     assert "'default:birch'" in warning
     assert "it has addresses for 'birch'" in warning
+
+
+async def test_transport_is_checked_against_the_call_of_run_that_is_made(caplog):
+    class Documented(GrpcRaftTransport):
+        async def run(self, receiver, *, task_status):
+            await super().run(receiver, task_status=task_status)
+
+    class WithoutStatus(GrpcRaftTransport):
+        async def run(self, receiver): ...
+
+    async with RaftConsensus(NODE, [NODE]) as consensus:
+        await consensus.start(Documented(NODE, {}))
+    assert not caplog.records
+    async with RaftConsensus(NODE, [NODE]) as consensus:
+        with pytest.raises(TypeError, match="task_status"):
+            await consensus.start(WithoutStatus(NODE, {}))
+    assert "run(receiver, task_status=...)" in caplog.text
