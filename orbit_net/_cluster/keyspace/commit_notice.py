@@ -25,7 +25,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.raft.consensus import last_applied, learn_commit
+from orbit_net._cluster.raft.consensus import last_applied, last_leader, learn_commit
 from orbit_net.server import current_call
 from orbit_net.status import Status
 
@@ -80,7 +80,7 @@ class CommitNotices:
 
     def _is_from_leader(self, call: OutgoingCall) -> bool:
         """Authenticate the server as Raft's own connections do: a false notice could commit an uncommitted entry."""
-        security, leader = self._consensus.recognition.security, self._consensus.get_leader()
+        security, leader = self._consensus.recognition.security, last_leader(self._consensus)
         if leader is None or call.peer is None:
             return False
         return security is None or security.accepts(call.peer, leader)

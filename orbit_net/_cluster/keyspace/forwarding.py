@@ -14,7 +14,7 @@ from orbit_net._cluster.keyspace.commit_notice import COMMIT
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
 from orbit_net._cluster.keyspace.member_list import number_of
-from orbit_net._cluster.raft.consensus import announce_commit, wait_until
+from orbit_net._cluster.raft.consensus import announce_commit, last_leader, wait_until
 from orbit_net.client import CallOptions
 from orbit_net.errors import (
     ConfigurationError,
@@ -208,7 +208,7 @@ class LeaderRoute(Openable):
         if _is_forwarded():
             raise NotLeader
         try:
-            leader = await self._consensus.wait_leader(deadline - anyio.current_time())
+            leader = last_leader(self._consensus) or await self._consensus.wait_leader(deadline - anyio.current_time())
         except OutcomeUnknown as error:
             raise GRPCError(*NO_LEADER) from error
         if leader == self._consensus.node_id:
@@ -259,7 +259,7 @@ class LeaderRoute(Openable):
         self, request: Callable[[Channel, CallOptions], Awaitable[Answer]], timeout: float
     ) -> Answer:
         """Send a request of this node to the leader, with the errors that its client would get from this member."""
-        leader = self._consensus.get_leader()
+        leader = last_leader(self._consensus)
         if leader is None or leader == self._consensus.node_id or not self._is_open:
             raise NotLeader
         try:

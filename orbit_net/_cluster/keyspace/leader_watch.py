@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import anyio
@@ -9,12 +10,11 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.keyspace.core.errors import NO_LEADER, STOPPED
-from orbit_net.raft import RaftEventHandler
+from orbit_net._cluster.raft.consensus import last_leader, leader_listeners
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net.model import NodeId
     from orbit_net.raft import RaftConsensus
 
 
@@ -22,21 +22,22 @@ _TIMEOUTS = 3
 """Election timeouts without a leader after which ``hasleader`` watches fail, as in etcd."""
 
 
-class LeaderWatch(RaftEventHandler):
-    """A Raft event handler that calls ``update()`` whenever the node gains or loses a leader."""
+class LeaderWatch:
+    """Calls ``update()`` whenever the node gains or loses a leader, between :meth:`start` and :meth:`stop`."""
 
     def __init__(self, consensus: RaftConsensus, update: Callable[[], None]) -> None:
         self._consensus = consensus
         self._update = update
         self._changed = Signal()
 
-    async def on_leader_elected(self, leader: NodeId, term: int) -> None:
-        """Report the new leader."""
-        self._notify()
+    def start(self) -> None:
+        """Start following the leader."""
+        leader_listeners(self._consensus).append(self._notify)
 
-    async def on_leader_lost(self, leader: NodeId, term: int) -> None:
-        """Report the loss of the leader."""
-        self._notify()
+    def stop(self) -> None:
+        """Stop following the leader. Idempotent."""
+        with suppress(ValueError):
+            leader_listeners(self._consensus).remove(self._notify)
 
     def _notify(self) -> None:
         self._update()
@@ -46,10 +47,10 @@ class LeaderWatch(RaftEventHandler):
         """Wait until there has been no leader for three election timeouts, then raise etcd's "no leader" error."""
         timeout = _TIMEOUTS * self._consensus.config.election_timeout[1]
         while True:
-            while self._consensus.get_leader() is not None:
+            while last_leader(self._consensus) is not None:
                 await self._changed.wait()
             with anyio.move_on_after(timeout):
-                while self._consensus.get_leader() is None:
+                while last_leader(self._consensus) is None:
                     await self._changed.wait()
                 continue
             raise GRPCError(*NO_LEADER)

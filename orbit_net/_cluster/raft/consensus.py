@@ -27,7 +27,8 @@ from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import HardState, Snapshot
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
-from orbit_net._cluster.raft.notifications import EventNotifier, StateChangePublisher
+from orbit_net._cluster.raft.event_notifier import EventNotifier
+from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
@@ -157,7 +158,7 @@ class RaftConsensus(Openable):
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self._random = random or Random()
-        self.events = EventNotifier(handlers)
+        self.events = EventNotifier(node_id, handlers)
         """Notifies event handlers of leader and term changes. Handlers can be added later."""
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self._driver: Driver | None = None
@@ -178,7 +179,10 @@ class RaftConsensus(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Stop the node, fail all waiting calls, and close the storage."""
+        """Stop the node, fail all waiting calls, and close the storage.
+
+        A leader also calls its handlers' ``on_leader_lost``, and waits up to 5 s for them even if it is cancelled.
+        """
         self._check_loop("a Raft node")
         await run_close(self._aclose, self._tasks.caller())  # an event handler must not close the storage early
 
@@ -216,7 +220,8 @@ class RaftConsensus(Openable):
         with outside_call():  # a handler may start the node, which then applies the commands of all callers
             await self._tasks.start(transport.run, self)
             self._tasks.start_soon(self._run, self._driver)
-            self._tasks.start_soon(self.events.run)
+            self._tasks.start_soon(self.events.run, self._driver.stop)
+            self._tasks.start_soon(self.events.watch)
         self._on_turn()
 
     async def _run(self, driver: Driver) -> None:
@@ -343,13 +348,16 @@ class RaftConsensus(Openable):
     async def wait_leader(self, timeout: Timeout = None) -> NodeId:
         """Wait until a leader is known and return it.
 
+        If that is this node, also wait until it has applied all acknowledged writes, but not beyond ``timeout``.
+
         Raises :class:`OutcomeUnknown` after ``timeout`` seconds, and :class:`RaftError` when this node has stopped.
         """
-        self._running()
+        driver = self._running()
         try:
-            await self._until(lambda: self.get_leader() is not None, timeout)
+            await self._until(lambda: self.get_leader() is not None and not driver.is_new_leader, timeout)
         except OutcomeUnknown as error:
-            raise OutcomeUnknown(f"{error} to elect a leader: {self._election_remedy()}") from error.__cause__
+            if self.get_leader() is None:
+                raise OutcomeUnknown(f"{error} to elect a leader: {self._election_remedy()}") from error.__cause__
         leader = self.get_leader()
         assert leader is not None
         return leader
@@ -560,11 +568,28 @@ def position(consensus: RaftConsensus) -> Position:
     core = driver.core
     return Position(
         applied=min(driver.applied, core.log.stable),
-        has_leader=core.leader is not None and not driver.stopped,
+        has_leader=last_leader(consensus) is not None,
         is_admitted=not core.newcomer,
         is_learner=core.id in core.log.membership.learners,
         can_commit=core.eligibility.possible(core.log.membership) and core.leader not in core.eligibility.logless,
     )
+
+
+def last_leader(consensus: RaftConsensus) -> NodeId | None:
+    """Return the current leader, or on a learner or a removed node the last one of its term.
+
+    A removed node gets no heartbeats, but it still forwards the requests with which it hands over its work.
+    """
+    driver = consensus._driver  # noqa: SLF001
+    if driver is None or driver.stopped or driver.core.leader is not None:
+        return consensus.get_leader()
+    term, name = driver.core._silent_leader  # noqa: SLF001 - the attributes of RaftCore are public
+    return NodeId.parse(name) if name is not None and term == driver.core.term else None
+
+
+def leader_listeners(consensus: RaftConsensus) -> list[Callable[[], None]]:
+    """Return the list of functions that are called when the leader may have changed. They must not block or raise."""
+    return consensus._notifications.listeners  # noqa: SLF001
 
 
 def transport_of(consensus: RaftConsensus) -> RaftTransport | None:

@@ -426,6 +426,14 @@ class Driver:
         """Whether this node believes it is the leader."""
         return not self.stopped and self.core.role is Role.LEADER
 
+    @property
+    def is_new_leader(self) -> bool:
+        """Whether this node is the leader, but its state machine may still lack acknowledged writes.
+
+        They all precede the first entry of its term (§8).
+        """
+        return self.is_leader and self._applier.index < self.core.tracker.start
+
 
 def _now() -> int:
     return time.time_ns() // 1_000_000

@@ -3,31 +3,25 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Iterable
 from operator import is_
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._base.aio.tasks import Signal
-from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._base.contracts import Method, check_awaitable, implements
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
-from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.raft.core.messages import Role
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable
 
     from orbit_net._base.observe.topics import Audience
     from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
     from orbit_net._cluster.raft.core.membership import Membership
     from orbit_net._cluster.raft.core.raft import RaftCore
     from orbit_net._cluster.raft.driver import Driver
+    from orbit_net._cluster.raft.event_notifier import EventNotifier
     from orbit_net._cluster.raft.routing import MessageRouter
-    from orbit_net._cluster.raft.state_machine import RaftEventHandler
     from orbit_net.model import NodeId
 
 _log: Final = logging.getLogger("orbit_net.raft")
@@ -45,8 +39,8 @@ class LeaderChangeLog:
         self._stood = 0
         self._standing = LogRateLimiter(OUTAGE)
 
-    def update(self, role: Role, term: int, leader: NodeId | None, now: float) -> None:
-        """Log an election or a new leader at INFO, and a lost leader at WARNING.
+    def update(self, role: Role, term: int, leader: NodeId | None, now: float, *, is_voter: bool = True) -> None:
+        """Log an election or a new leader at INFO, and a voter's lost leader at WARNING.
 
         Repeated elections without a winner are logged once a minute.
         """
@@ -67,7 +61,8 @@ class LeaderChangeLog:
             _log.info("%s stepped down as leader of term %d", self._name, before, extra=extra)
         elif former is not None:
             extra = {"node": self._name, "leader": str(former), "term": before}
-            _log.warning("%s lost contact with %s, the leader of term %d", self._name, former, before, extra=extra)
+            level = logging.WARNING if is_voter else logging.INFO
+            _log.log(level, "%s lost contact with %s, the leader of term %d", self._name, former, before, extra=extra)
 
     def __repr__(self) -> str:
         return f"<LeaderChangeLog of {self._name}: {self._leader} in term {self._term}>"
@@ -154,79 +149,15 @@ class EligibilityLog:
         return "No majority persists a log, so no leader can be elected and nothing can be committed. " + _TRUST
 
 
-_LIMIT: Final = 256
-
-
-_HANDLER: Final = (
-    Method("on_leader_elected", ("leader", "term"), is_plain=False, is_required=False),
-    Method("on_leader_lost", ("leader", "term"), is_plain=False, is_required=False),
-    Method("on_term_changed", ("term",), is_plain=False, is_required=False),
-)
-
-
-async def _notified(pending: Coroutine[Any, Any, None]) -> None:
-    check_awaitable("each method of a RaftEventHandler", pending)
-    await pending
-
-
-class EventNotifier:
-    """Delivers leader and term changes to :class:`RaftEventHandler` objects, from its own task."""
-
-    def __init__(self, handlers: Iterable[RaftEventHandler]) -> None:
-        if not isinstance(handlers, Iterable):
-            raise invalid_argument("handlers", handlers, "a list of RaftEventHandler objects")
-        self._handlers: tuple[RaftEventHandler, ...] = ()
-        for handler in handlers:
-            self.add(handler)
-        self._term = 0
-        self._leader: NodeId | None = None
-        # If a handler hangs, the oldest events are dropped, so it costs neither memory nor driver time.
-        self._queue: deque[Callable[[RaftEventHandler], Coroutine[Any, Any, None]]] = deque(maxlen=_LIMIT)
-        self._more = Signal()
-
-    def add(self, handler: RaftEventHandler) -> None:
-        """Add a handler. It receives events from now on."""
-        implements("handler", handler, "a RaftEventHandler", _HANDLER)
-        self._handlers = (*self._handlers, handler)
-
-    def remove(self, handler: RaftEventHandler) -> None:
-        """Remove a handler."""
-        self._handlers = tuple(each for each in self._handlers if each is not handler)
-
-    def update_state(self, term: int, leader: NodeId | None) -> None:
-        """Queue the events for a change of term or leader."""
-        if term == self._term and leader == self._leader:
-            return
-        former, former_term = self._leader, self._term
-        # A term can pass without any leader.
-        if former is not None:
-            self._queue.append(lambda handler: handler.on_leader_lost(former, former_term))
-        if term != former_term:
-            self._queue.append(lambda handler: handler.on_term_changed(term))
-        if leader is not None:
-            self._queue.append(lambda handler: handler.on_leader_elected(leader, term))
-        self._term, self._leader = term, leader
-        self._more.set()
-
-    async def run(self) -> None:
-        """Deliver the events in order, until cancelled."""
-        while True:
-            while self._queue:
-                call = self._queue.popleft()
-                for handler in self._handlers:
-                    try:
-                        await _notified(call(handler))
-                    except BaseException as error:  # noqa: BLE001 - a handler may raise anything
-                        reraise_fatal(error)
-                        _log.error("Raft event handler %r failed", handler, exc_info=True)
-            await self._more.wait()
-
-
 class StateChangePublisher:
     """Detects changes in the core of ``node`` and publishes them. ``leader`` returns the current leader."""
 
     def __init__(self, node: str, notifier: EventNotifier, leader: Callable[[], NodeId | None]) -> None:
+        self.listeners: list[Callable[[], None]] = []
+        """Called when the leader may have changed. Unlike events, they wait for neither the log nor other handlers."""
         self._notifier = notifier
+        self._is_election_pending = False
+        """Whether this node is the leader, and has yet to apply the first entry of its term."""
         self._leader = leader
         self._eligibility = EligibilityLog(node)
         self._leaders = LeaderChangeLog(node)
@@ -247,16 +178,26 @@ class StateChangePublisher:
         seen = membership, eligibility.logless, eligibility.newcomers, core.role, core.term, core.leader, driver.stopped
         # Fast path: most turns only replicate entries.
         if seen == self._seen:
+            if self._is_election_pending:
+                self._notify_handlers(driver)
             return
         self._seen = seen
         leader = self._leader()
         self._eligibility.update(core)
         if not driver.stopped:
             router.update_addresses(membership.addresses)
-            self._leaders.update(core.role, core.term, leader, anyio.current_time())
-        self._notifier.update_state(core.term, leader)
+            self._leaders.update(
+                core.role, core.term, leader, anyio.current_time(), is_voter=core.id in core.log.voters
+            )
+        self._notify_handlers(driver)
+        for listener in self.listeners:
+            listener()
         if observed.raft is not None and not driver.stopped:
             self._emit(observed.raft, core.role.value, core.term, core.leader)
+
+    def _notify_handlers(self, driver: Driver) -> None:
+        self._is_election_pending = driver.is_new_leader
+        self._notifier.update_state(driver.core.term, None if self._is_election_pending else self._leader())
 
     def _emit(self, audience: Audience, role: str, term: int, leader: str | None) -> None:
         """Emit ``RaftRoleChanged`` if the role, term or leader has changed."""

@@ -126,15 +126,21 @@ class NoStateMachine:
 class RaftEventHandler:
     """Base class for callbacks on leader and term changes. Override the methods that you need.
 
-    Callbacks run in order on a separate task, so they may wait; up to 256 events queue meanwhile. Exceptions are logged
-    and otherwise ignored.
+    Callbacks run in order on one separate task. They may wait, but later events wait with them, so start a long job in
+    a task of its own. Up to 256 events queue meanwhile. Exceptions are logged and otherwise ignored.
     """
 
     async def on_leader_elected(self, leader: NodeId, term: int) -> None:
-        """Called when a leader becomes known, whether it is this node or another."""
+        """Called when a leader becomes known, whether it is this node or another.
+
+        If it is this node, its state machine has applied every write that was acknowledged before the election.
+        """
 
     async def on_leader_lost(self, leader: NodeId, term: int) -> None:
-        """Called when ``leader`` has stepped down or is no longer in contact."""
+        """Called when ``leader`` has stepped down or is no longer in contact.
+
+        If it is this node, that includes a node that fails or closes. Closing waits up to 5 s for this call.
+        """
 
     async def on_term_changed(self, term: int) -> None:
         """Called when this node enters a new term."""

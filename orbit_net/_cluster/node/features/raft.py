@@ -22,18 +22,18 @@ from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
-from orbit_net._cluster.raft.consensus import position
+from orbit_net._cluster.raft.consensus import last_leader, leader_listeners, position
 from orbit_net._cluster.raft.state_machine import is_incremental
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId, NodeStatus
 from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport, SnapshotHead
-from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftEventHandler, RaftService, Role
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService, Role
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
-    from orbit_net._base.aio.tasks import Signal, TaskOwner
+    from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.reach.state import ReachState
@@ -60,21 +60,6 @@ _NOT_ADDED: Final = "the node waits to be added to the cluster, and takes no act
 _ROLES: Final = {"pre-candidate": "candidate"}
 
 
-class LeaderWatch(RaftEventHandler):
-    """Sets a signal whenever the Raft leader changes."""
-
-    def __init__(self, leader_changed: Signal) -> None:
-        self._leader_changed = leader_changed
-
-    async def on_leader_elected(self, leader: NodeId, term: int) -> None:
-        """Set the signal."""
-        self._leader_changed.set()
-
-    async def on_leader_lost(self, leader: NodeId, term: int) -> None:
-        """Set the signal."""
-        self._leader_changed.set()
-
-
 class RaftFeature(Feature):
     """A node's member of the Raft cluster. ``fail`` shuts the node down with an error.
 
@@ -98,9 +83,9 @@ class RaftFeature(Feature):
             config.raft,
             state_machine=self.machine,
             storage=None if folder is None else DurableStorage(folder, replace_damaged=config.node.replace_damaged),
-            handlers=[LeaderWatch(readiness.recheck)],
             security=config.security,
         )
+        leader_listeners(raft).append(readiness.recheck.set)
         self._keyspace = self._new_keyspace(keys, operators) if self.machine is keys else None
         self.services = [RaftService(raft), *(() if self._keyspace is None else self._keyspace.services)]
         self.drain_steps = [("leadership", config.drain.leadership, self._hand_over_leadership)]
@@ -208,7 +193,7 @@ class RaftFeature(Feature):
         is_unlisted = bool(members) and str(own) not in members
         if not is_unlisted:
             self._is_listed_by_leader = False
-            if self.raft.get_leader() is not None:
+            if last_leader(self.raft) is not None:
                 return True if members else None
         # The node's own log may be outdated. A new member replays the memberships from before it was added, and a node
         # that was removed while it was down never receives the entry that removes it.
@@ -235,7 +220,7 @@ class RaftFeature(Feature):
         if self._removed is not None:
             return self._removed
         now = monotonic()
-        if self.raft.get_leader() is not None:
+        if last_leader(self.raft) is not None:
             self._led_at = now
         if now - self._led_at > _ELECTIONS * self._parts.config.raft.election_timeout[1]:
             self._catch_up.reset()  # the others may be committing without this node

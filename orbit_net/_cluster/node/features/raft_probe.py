@@ -10,6 +10,7 @@ from grpclib.const import Status
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.node.peer_probe import get_progress, peer_channels
+from orbit_net._cluster.raft.consensus import last_leader
 from orbit_net._cluster.raft.core.quorum import majority_active
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId
@@ -144,7 +145,7 @@ class RaftProbe:
 
         If the leader rejects the request, this node's own indexes stand in, so that it can still become ready.
         """
-        leader = self._raft.get_leader()
+        leader = last_leader(self._raft)
         if leader is None:
             return None
         if leader != self._raft.node_id:

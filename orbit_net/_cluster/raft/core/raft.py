@@ -215,6 +215,7 @@ class RaftCore:
         """
         self._durable = hard_state  # already persisted
         self._persisting: HardState | None = None  # being persisted
+        self._silent_leader: tuple[int, str | None] = 0, None  # the last that a non-voter has lost, and its term
         self._votes: dict[str, bool] = {}
         self._forced = False  # this election is a leadership transfer
         self._transfer = LeadershipTransfer(node_id)
@@ -353,6 +354,10 @@ class RaftCore:
             self._tick_leader()
         elif self._timer.expired and self.id in self.log.voters:
             self._campaign()
+        elif self._timer.expired and self.leader is not None:
+            # A learner or a removed node starts no election, but it has lost contact all the same.
+            self._silent_leader = self.term, self.leader
+            self.leader = None
 
     def _tick_leader(self) -> None:
         self._dirty |= self._replicator.fall_due()
