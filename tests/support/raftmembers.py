@@ -1,13 +1,15 @@
 """Nodes of RaftConsensus in this process, each with a server on a port of its own."""
 
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import anyio
 
+from orbit_net.errors import RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import (
     GrpcRaftTransport,
     KeyValueStore,
+    MemoryStorage,
     RaftConfig,
     RaftConsensus,
     ReplicatedKeyValue,
@@ -24,6 +26,12 @@ def stand(consensus):
     """Make a node start an election."""
     name = str(consensus.node_id)
     consensus.receive(TimeoutNow(consensus.get_current_term(), name, name))
+
+
+async def serve(consensus, *, task_status):
+    """Serve a node. A test that makes it fail gets the error from ``wait_stopped``."""
+    with suppress(RaftError, StorageError):
+        await start_raft_server(consensus, "127.0.0.1:0", task_status=task_status)
 
 
 class Member:
@@ -50,13 +58,13 @@ class Cluster:
                 [NodeId(member) for member in members],
                 config,
                 state_machine=store,
-                storage=storage,
+                storage=MemoryStorage() if storage is None else storage,
                 handlers=handlers,
                 security=security(name) if callable(security) else security,
             )
         )
         transport = GrpcRaftTransport(node, {NodeId(m.consensus.node_id.key): m.address for m in self})
-        [address] = await self.tasks.start(start_raft_server, consensus, "127.0.0.1:0")
+        [address] = await self.tasks.start(serve, consensus)
         for other in self:
             other.transport.update_node_address(node, address)
         member = self.members[name] = Member(consensus, store, transport, address)

@@ -8,9 +8,11 @@ from collections import deque
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from grpclib.exceptions import GRPCError
+
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import completed, is_written, not_run
-from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.validation import shown
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.messages import Entry, Snapshot
@@ -31,6 +33,8 @@ _ENTRIES: Final = 1_000
 """Maximum entries per batch, so that other tasks can run between batches."""
 _WORK: Final = 2_000
 """Maximum work units per batch, for a state machine that applies commands in steps. A unit is a few microseconds."""
+_REMINDER: Final = 3_600.0
+"""Seconds between warnings of one type of exception from ``apply``. A state machine may refuse commands with it."""
 
 
 class MachineFailed(RaftError):
@@ -49,6 +53,8 @@ class Applier:
         """Whether work is pending."""
         self.grown = 0
         """Total bytes of applied commands."""
+        self.on_first_command: Callable[[], None] | None = None
+        """Called before the first command is applied that does not change the members."""
         self._machine = machine
         self._waiters = waiters
         self._queue: deque[Entry | Snapshot] = deque()
@@ -57,6 +63,7 @@ class Applier:
         self._applying: Generator[int, None, Any] | None = None
         self._budget = 0
         self._not_applied_log = LogRateLimiter(OUTAGE)
+        self._raised_log = KeyedLogRateLimiter(_REMINDER)
 
     def take(self, ready: Ready, leader: str | None) -> None:
         """Queue the snapshot, committed entries and confirmed reads of a ``Ready``."""
@@ -110,11 +117,14 @@ class Applier:
             self._waiters.reached(entry.index, entry.term)
         result: Any = None
         if entry.command:
+            if self.on_first_command is not None and entry.membership is None:
+                notify, self.on_first_command = self.on_first_command, None
+                notify()
             try:
                 result = self._execute(entry)
             except Exception as error:  # noqa: BLE001 - a state machine may raise anything
                 if not self._waiters.failed(entry, error):
-                    _log.debug("applying Raft entry %d raised %s", entry.index, shown(error))
+                    self._log_raised(entry, error)
                 return
             except BaseException as error:  # noqa: BLE001 - likewise
                 reraise_fatal(error)
@@ -125,6 +135,20 @@ class Applier:
                 return
         if entry.index in self._waiters.entries and self._applying is None:
             self._waiters.done(entry, result)
+
+    def _log_raised(self, entry: Entry, error: Exception) -> None:
+        """Log an exception that no proposer gets. This node cannot know whether the others have raised it too."""
+        # A status is a response to the proposer, as in the key space, and not a failure.
+        if isinstance(error, GRPCError) or not self._raised_log.count(type(error), time.monotonic()):
+            _log.debug("applying Raft entry %d raised %s", entry.index, shown(error))
+            return
+        _log.warning(
+            "applying Raft entry %d raised %s. Unless every node raises it, this node's state now differs from theirs. "
+            "To refuse a command without this warning, return a value or raise GRPCError",
+            entry.index,
+            type(error).__name__,
+            exc_info=error,
+        )
 
     def _execute(self, entry: Entry) -> Any:
         """Run or resume a command. If the budget ends first, ``_applying`` is set and the result means nothing."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 from math import inf
 from random import Random
@@ -28,6 +29,7 @@ from orbit_net._cluster.raft.core.messages import HardState, Snapshot
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
+from orbit_net._cluster.raft.member_check import MemberCheck
 from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
@@ -54,6 +56,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.transport import RaftTransport
     from orbit_net._cluster.raft.waiters import PendingRequest
     from orbit_net.security import ClusterSecurity
+
+_log: Final = logging.getLogger("orbit_net.raft")
 
 
 def recover(
@@ -106,11 +110,13 @@ class RaftConsensus(Openable):
 
     Args:
         node_id: This node's ID.
-        cluster_nodes: The initial voters, identical on each of them. Ignored once ``storage`` has data. Leave it empty
-            to join an existing cluster through :meth:`add_node` on the leader.
+        cluster_nodes: The initial voters, identical on each of them. The members in ``storage`` overrule it, with
+            a warning unless membership changes explain the difference. Leave it empty to join an existing cluster
+            through :meth:`add_node` on the leader.
         config: Timeouts and limits.
         state_machine: Receives the committed commands.
-        storage: Persists the log and votes. The default keeps them in memory, so they do not survive a crash.
+        storage: Persists the log and votes. The default keeps them in memory, and warns at the first command that
+            they will not survive a restart. Pass a :class:`MemoryStorage` if that is intended.
         handlers: Notified of leader and term changes.
         random: Source of the election timeout jitter.
         security: Mutual authentication of the nodes. The transport and the server use it too.
@@ -153,9 +159,12 @@ class RaftConsensus(Openable):
         self.replies = ReplyRouter()
         """Routes responses to the incoming calls that carried the requests."""
         self.storage: Storage = MemoryStorage() if storage is None else storage
+        self._default_storage = self.storage if storage is None else None
         self.snapshots = SnapshotIntake(self.config.max_snapshot, getattr(storage, "directory", None))
         self.recognition = PeerAuthenticator(node_id, security)
         self._first = readable(Membership.of(map(str, cluster_nodes)))
+        self._checks_members = True
+        self._member_check: MemberCheck | None = None
         self._state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self._random = random or Random()
         self.events = EventNotifier(node_id, handlers)
@@ -216,6 +225,11 @@ class RaftConsensus(Openable):
         router = self._router = MessageRouter(str(self.node_id), self.replies, transport)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self.recognition.begin(self._driver, router.reaches)
+        if self.storage is self._default_storage:
+            self._driver.before_first_command(self._warn_of_default_storage)
+        listed = self._first.voters
+        if self._checks_members and listed and listed != core.log.membership.voters:
+            self._member_check = MemberCheck(listed, core, transport, self._tasks)
         # Start the transport first: the driver's first iteration may already send messages.
         with outside_call():  # a handler may start the node, which then applies the commands of all callers
             await self._tasks.start(transport.run, self)
@@ -223,6 +237,13 @@ class RaftConsensus(Openable):
             self._tasks.start_soon(self.events.run, self._driver.stop)
             self._tasks.start_soon(self.events.watch)
         self._on_turn()
+
+    def _warn_of_default_storage(self) -> None:
+        _log.warning(
+            "%s keeps its Raft log in memory, so acknowledged writes are lost if a majority restarts: pass "
+            "storage=DurableStorage(folder), or storage=MemoryStorage() if that is intended",
+            self.node_id,
+        )
 
     async def _run(self, driver: Driver) -> None:
         def max_stall() -> float:
@@ -505,6 +526,8 @@ class RaftConsensus(Openable):
             return
         assert self._router is not None
         self._notifications.look(driver, self._router)
+        if self._member_check is not None and not driver.stopped and self._member_check.run_if_due():
+            self._member_check = None
         if self._conditions.waiting:
             try:
                 driver.check_running()
@@ -590,6 +613,23 @@ def last_leader(consensus: RaftConsensus) -> NodeId | None:
 def leader_listeners(consensus: RaftConsensus) -> list[Callable[[], None]]:
     """Return the list of functions that are called when the leader may have changed. They must not block or raise."""
     return consensus._notifications.listeners  # noqa: SLF001
+
+
+def skip_member_check(consensus: RaftConsensus) -> None:
+    """Do not compare ``cluster_nodes`` with the stored members. Call this before the node starts."""
+    consensus._checks_members = False  # noqa: SLF001
+
+
+def state_machine_of(consensus: object) -> AnyStateMachine | None:
+    """Return a node's state machine, or None if ``consensus`` is a stand-in for a node."""
+    return getattr(consensus, "_state_machine", None)
+
+
+async def wait_failed(consensus: RaftConsensus) -> None:
+    """Raise the error that stops a node, which need not have started yet. Return if it is closed instead."""
+    await consensus._stopped.wait()  # noqa: SLF001
+    if consensus._driver is not None:  # noqa: SLF001
+        await consensus.wait_stopped()
 
 
 def transport_of(consensus: RaftConsensus) -> RaftTransport | None:

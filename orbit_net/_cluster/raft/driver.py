@@ -227,6 +227,10 @@ class Driver:
         if len(self._requests) >= _INBOX:
             raise ProposalDropped(f"too many pending Raft requests ({_INBOX}); try again later")
 
+    def before_first_command(self, notify: Callable[[], None]) -> None:
+        """Call ``notify()`` before the first command is applied that does not change the members."""
+        self._applier.on_first_command = notify
+
     def forget(self, waiter: PendingRequest) -> None:
         """Drop the waiter of an abandoned proposal. The proposal may still be applied."""
         self.waiters.forget(waiter)

@@ -230,6 +230,7 @@ class GrpcRaftTransport(Openable):
             report_cluster=partial(self._report_cluster, name),
             silence=self._request_timeout,
             trusted=self._recognition is not None and self._recognition.trusts(name),
+            first_address=self._first_addresses[name],
         )
         start_shared(self._tasks, peer.run)
         return peer

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import json
+import logging
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.raft.commands import UserCommand
+from orbit_net._cluster.raft.consensus import state_machine_of
 from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
-from orbit_net._cluster.raft.state_machine import is_incremental
+from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Awaitable, Iterator, Mapping
 
     from orbit_net._cluster.raft.commands import RaftCommand
     from orbit_net._cluster.raft.consensus import RaftConsensus
+    from orbit_net._cluster.raft.waiters import Applied
 
+_log: Final = logging.getLogger("orbit_net.raft")
 
 _PIECE: Final = 262_144
 _AT_ONCE: Final = 64
@@ -31,12 +36,15 @@ def _read(data: bytes) -> Any:
 class KeyValueStore:
     """A state machine that maps strings to JSON values, with the commands ``Put``, ``Delete`` and ``CompareAndSet``."""
 
+    _has_applied = False
+
     def __init__(self) -> None:
         # A subclass with its own snapshot() or restore() expects a dict, which it can give to json.dumps().
         self.values: CopyOnWriteDict[str, Any] = CopyOnWriteDict() if is_incremental(self) else cast("Any", {})
 
     def apply(self, index: int, command: RaftCommand) -> Any:
         """Apply a committed Raft command: ``Put``, ``Delete`` or ``CompareAndSet``. Other commands are ignored."""
+        self._has_applied = True
         match command:
             case UserCommand({"Put": {"key": str(key), "value": value}}):
                 self.values[key] = value
@@ -109,28 +117,61 @@ def _encoded(parts: list[dict[str, Any]]) -> Iterator[bytes]:
 
 @set_module("orbit_net.raft")
 class ReplicatedKeyValue:
-    """A linearizable key-value client for use on the leader. Methods raise like :meth:`RaftConsensus.propose`."""
+    """A linearizable key-value client for use on the leader. Methods raise like :meth:`RaftConsensus.propose`.
+
+    ``store`` is the state machine of ``consensus``, or one to which that passes its commands. With another store a
+    warning is logged, and if ``consensus`` has no state machine the methods raise :class:`ConfigurationError`.
+    """
 
     def __init__(self, consensus: RaftConsensus, store: KeyValueStore) -> None:
         self._consensus = consensus
         self._store = store
+        machine = state_machine_of(consensus)
+        self._lacks_machine = isinstance(machine, NoStateMachine)
+        # Only a write shows whether another state machine wraps the store.
+        self._is_unproven = machine is not None and machine is not store
+        if type(machine) is KeyValueStore and machine.values is not getattr(store, "values", None):
+            self._store, self._is_unproven = machine, False
+            self._warn_of_other_store()
 
     async def put(self, key: str, value: Any) -> int:
         """Set a value; return the index of its Raft log entry."""
-        applied = await self._consensus.propose(UserCommand({"Put": {"key": key, "value": value}}))
+        applied = await self._propose({"Put": {"key": key, "value": value}})
+        if self._is_unproven:
+            self._is_unproven = False
+            if not (getattr(self._store, "_has_applied", True) or key in self._store.values):
+                self._warn_of_other_store()
         return applied.index
 
     async def delete(self, key: str) -> Any:
         """Delete a key and return its previous value."""
-        return (await self._consensus.propose(UserCommand({"Delete": {"key": key}}))).result
+        return (await self._propose({"Delete": {"key": key}})).result
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
         """Set a value if the current one equals ``expected`` (None for absent), and return whether it did."""
-        command = UserCommand({"CompareAndSet": {"key": key, "expected": expected, "value": value}})
-        return bool((await self._consensus.propose(command)).result)
+        applied = await self._propose({"CompareAndSet": {"key": key, "expected": expected, "value": value}})
+        return bool(applied.result)
 
     async def get(self, key: str) -> Any:
         """Return the value of a key, or None. The read reflects every write that completed before this call."""
+        self._check_machine()
         # A deposed leader may not know it yet and have stale data, so confirm leadership with a majority first.
         await self._consensus.read_index()
         return self._store.values.get(key)
+
+    def _propose(self, command: dict[str, Any]) -> Awaitable[Applied]:
+        self._check_machine()
+        return self._consensus.propose(UserCommand(command))
+
+    def _check_machine(self) -> None:
+        if self._lacks_machine:
+            raise ConfigurationError(
+                f"cannot use a ReplicatedKeyValue on {self._consensus.node_id}: the node has no state machine, so "
+                "nothing is stored; pass state_machine=store to RaftConsensus"
+            )
+
+    def _warn_of_other_store(self) -> None:
+        _log.warning(
+            "%s does not apply its commands to the store of a ReplicatedKeyValue: pass that store as state_machine=",
+            self._consensus.node_id,
+        )

@@ -16,7 +16,7 @@ from orbit_net._base.validation import instance
 from orbit_net._cluster.auth.member_gate import not_a_member
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role, VoteRequest
-from orbit_net.errors import RaftError
+from orbit_net.errors import RaftError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.security import ClusterSecurity, MemberGate
 
@@ -230,6 +230,11 @@ class PeerAuthenticator:
 
     def __repr__(self) -> str:
         return f"<PeerAuthenticator of {self._node}, {self.refused} rejected>"
+
+
+def is_from_other_cluster(error: BaseException) -> bool:
+    """Return whether a call has failed because the peer rejects this node's cluster ID."""
+    return isinstance(error, RpcError) and error.message == OTHER_CLUSTER
 
 
 def _number(text: Any) -> int:

@@ -14,6 +14,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.model.frozen import replacer
+from orbit_net._cluster.raft.consensus import RaftConsensus, wait_failed
 from orbit_net._cluster.raft.convert import (
     append_from_proto,
     append_response_to_proto,
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskStatus
 
-    from orbit_net._cluster.raft.consensus import RaftConsensus
     from orbit_net.client import TransportConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.net import TlsConfig
@@ -207,7 +207,9 @@ async def start_raft_server(
     interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),
     task_status: TaskStatus[list[str]] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run a gRPC server for a Raft node until cancelled.
+    """Run a gRPC server for a Raft node until cancelled, or until the node fails.
+
+    After a failure the server drains, so its health services report NOT_SERVING, and this raises the node's error.
 
     ``await task_group.start(start_raft_server, consensus, address)`` returns the server's targets. If ``consensus`` has
     ``security``, the server takes its TLS settings from there and verifies the peers' secret.
@@ -223,6 +225,8 @@ async def start_raft_server(
 
     Raises:
         ConfigurationError: Both ``config`` and ``settings`` are given.
+        StorageError: The node's storage failed.
+        RaftError: The node stopped for another cause; see :meth:`RaftConsensus.wait_stopped`.
     """
     _check_consensus(consensus)
     if config is not None:
@@ -237,5 +241,6 @@ async def start_raft_server(
     server = Server(
         [RaftService(consensus), *services], settings=settings, tls=tls_of(security, tls), interceptors=interceptors
     )
+    background = [partial(wait_failed, consensus)] if isinstance(consensus, RaftConsensus) else []
     async with server:
-        await server.serve(address, task_status=task_status)
+        await server.serve(address, background=background, task_status=task_status)

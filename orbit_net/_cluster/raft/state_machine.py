@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, ru
 
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.public import set_module
+from orbit_net._cluster.raft.commands import UserCommand
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ class StateMachine(Protocol):
 
     def apply(self, index: int, command: RaftCommand) -> Any:
         """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
+
+        A node without that proposer logs the exception as a warning, unless it is a ``GRPCError``.
 
         A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
         :class:`RaftError`.
@@ -109,17 +112,31 @@ def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:
 
 
 class NoStateMachine:
-    """An empty state machine, for a cluster that needs only leader election."""
+    """An empty state machine, for a cluster that needs only leader election. It warns once if it discards state."""
+
+    def __init__(self) -> None:
+        self._has_commands = False
+        self._has_warned = False
 
     def apply(self, index: int, command: RaftCommand) -> None:
-        """Do nothing."""
+        """Do nothing. The command stays in the log until the next snapshot."""
+        self._has_commands = self._has_commands or isinstance(command, UserCommand)
 
     def snapshot(self) -> bytes:
         """Return nothing."""
+        if self._has_commands:
+            self._warn("the commands that it compacts")
         return b""
 
     def restore(self, data: bytes) -> None:
         """Do nothing."""
+        if data:
+            self._warn("the state in its snapshot")
+
+    def _warn(self, lost: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning("this Raft node has no state machine, so it discards %s: pass state_machine=", lost)
 
 
 @set_module("orbit_net.raft")

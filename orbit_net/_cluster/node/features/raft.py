@@ -22,13 +22,13 @@ from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
-from orbit_net._cluster.raft.consensus import last_leader, leader_listeners, position
+from orbit_net._cluster.raft.consensus import last_leader, leader_listeners, position, skip_member_check
 from orbit_net._cluster.raft.state_machine import is_incremental
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId, NodeStatus
 from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport, SnapshotHead
-from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService, Role
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, MemoryStorage, RaftConsensus, RaftService, Role
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import GetReportResponse
-    from orbit_net.raft import StateMachine
+    from orbit_net.raft import StateMachine, Storage
 
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -76,15 +76,18 @@ class RaftFeature(Feature):
         self._fail = fail
         keys = Keyspace()
         self.machine = keys if parts.state_machine is None else parts.state_machine
-        folder = None if config.folder is None else Path(config.folder, "raft")
+        storage: Storage = MemoryStorage()
+        if config.folder is not None:
+            storage = DurableStorage(Path(config.folder, "raft"), replace_damaged=config.node.replace_damaged)
         self.raft = raft = RaftConsensus(
             config.node_id,
             [] if config.node.joins else list(members.peers) or [config.node_id],
             config.raft,
             state_machine=self.machine,
-            storage=None if folder is None else DurableStorage(folder, replace_damaged=config.node.replace_damaged),
+            storage=storage,
             security=config.security,
         )
+        skip_member_check(raft)  # [peers] may list a node before it is added
         leader_listeners(raft).append(readiness.recheck.set)
         self._keyspace = self._new_keyspace(keys, operators) if self.machine is keys else None
         self.services = [RaftService(raft), *(() if self._keyspace is None else self._keyspace.services)]
