@@ -139,7 +139,7 @@ class Applier:
     def _log_raised(self, entry: Entry, error: Exception) -> None:
         """Log an exception that no proposer gets. This node cannot know whether the others have raised it too."""
         # A status is a response to the proposer, as in the key space, and not a failure.
-        if isinstance(error, GRPCError) or not self._raised_log.count(type(error), time.monotonic()):
+        if isinstance(error, GRPCError) or not self._raised_log.count(type(error).__name__, time.monotonic()):
             _log.debug("applying Raft entry %d raised %s", entry.index, shown(error))
             return
         _log.warning(

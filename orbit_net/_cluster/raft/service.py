@@ -241,6 +241,7 @@ async def start_raft_server(
     server = Server(
         [RaftService(consensus), *services], settings=settings, tls=tls_of(security, tls), interceptors=interceptors
     )
-    background = [partial(wait_failed, consensus)] if isinstance(consensus, RaftConsensus) else []
+    node: object = consensus  # a test may pass a stand-in
+    background = [partial(wait_failed, node)] if isinstance(node, RaftConsensus) else []
     async with server:
         await server.serve(address, background=background, task_status=task_status)

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net.errors import NotLeader, StorageError
-from orbit_net.raft import AppendEntriesRequest, RaftConsensus, RaftEventHandler, TimeoutNow, UserCommand
+from orbit_net.raft import AppendEntriesRequest, Entry, RaftConsensus, RaftEventHandler, TimeoutNow, UserCommand
 from support.raft_in_memory import (
     CONFIG,
     A,
@@ -64,14 +64,12 @@ async def test_own_election_is_announced_after_a_long_log_is_applied():
             seen.append(len(cluster.machines[A].items))
 
     async with memory_cluster([A]) as cluster:
-        async with anyio.create_task_group() as tasks:
-            for number in range(1_100):  # more than one batch
-                tasks.start_soon(cluster.nodes[A].propose, UserCommand(number))
         await cluster.stop(A)
+        cluster.disks[A].persist(None, None, [Entry(1, index, b"0") for index in range(2, 4_002)])  # several batches
         raft = await cluster.start(A, [A], handlers=[Resuming()])
         assert await raft.wait_leader(60) == A
-        assert len(cluster.machines[A].items) == 1_100
-        assert await eventually(lambda: seen) == [1_100]
+        assert len(cluster.machines[A].items) == 4_000
+        assert await eventually(lambda: seen) == [4_000]
 
 
 @virtual
