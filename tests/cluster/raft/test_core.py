@@ -1437,3 +1437,19 @@ def test_commit_notice_applies_only_if_the_log_has_that_entry(index, term, commi
     entries = RaftLog(Snapshot(), log(1, 1, 2))
     assert commit_matching(entries, EntryId(index, term)) is bool(commit)
     assert entries.commit == commit
+
+
+def test_delayed_rejection_of_a_heartbeat_from_an_earlier_term_confirms_no_read():
+    net = Net(3)
+    leader = net.elect("a")
+    net.tick(30)
+    [delayed, *_] = reversed(net.sent(AppendEntriesRequest, target="b"))
+    net.elect("b")
+    net.elect("a")
+    net["b"].step(delayed)
+    for rejection in net.nodes["b"].collect():
+        leader.step(rejection)
+    net.isolate("a")
+    leader.read_index(1)
+    net.settle()
+    assert net.nodes["a"].reads == []

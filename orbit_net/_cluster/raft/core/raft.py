@@ -667,7 +667,9 @@ class RaftCore:
         promised = self.eligibility.counts(response)
         if promised:
             progress.active = True
-            progress.acked = max(progress.acked, response.context)
+            # The rejection of a request from an earlier term names no index, and repeats a round of that term.
+            if response.success or response.rejected:
+                progress.acked = max(progress.acked, response.context)
             if self._reads:
                 self._reads.confirm(self.tracker.answered(self._rounds.number))
         if not response.success:
