@@ -65,7 +65,7 @@ def recover(
 ) -> RaftCore:
     """Load ``storage``, restore ``machine`` from its snapshot, and return the core. Blocks.
 
-    ``first`` is the initial membership, used only if the storage is empty. Raises :class:`StorageError`, or the state
+    ``first`` is the initial membership, used only if the storage has none. Raises :class:`StorageError`, or the state
     machine's exception.
     """
     stored = storage.load()
@@ -77,6 +77,10 @@ def recover(
         # Store the initial membership in an empty snapshot, so that a later change of the argument has no effect.
         snapshot = Snapshot(membership=first)
         persist(storage, hard_state, snapshot, ())
+    elif first.voters and not (snapshot.membership.members or snapshot.index or stored.entries):
+        # A crash has interrupted that write after the hard state.
+        snapshot = Snapshot(membership=first)
+        persist(storage, None, snapshot, ())
     if snapshot.index:
         for _ in restoring(machine, snapshot.data):
             pass

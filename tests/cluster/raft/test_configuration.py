@@ -15,6 +15,7 @@ from orbit_net.errors import ConfigurationError, NotLeader, StorageError
 from orbit_net.proto.orbit.shared import HealthCheckRequest
 from orbit_net.raft import (
     GrpcRaftTransport,
+    HardState,
     KeyValueStore,
     RaftConsensus,
     RaftService,
@@ -122,6 +123,13 @@ async def test_listed_node_that_was_never_a_member_is_reported(caplog):
         await alone(cluster, [A, B, C])
     [warning] = warnings_of(caplog)
     assert "has the members default:a; they differ in default:b, default:c" in warning
+
+
+async def test_listed_members_apply_after_a_crash_before_they_were_stored():
+    disk = Disk()
+    disk.persist(HardState(newcomer=True), None, ())
+    async with memory_cluster([]) as cluster:
+        assert (await alone(cluster, storage=disk)).get_cluster_nodes() == [A]
 
 
 async def test_founders_that_the_list_omits_are_reported_when_no_leader_is_elected(caplog):
