@@ -65,6 +65,9 @@ class Compactor:
         """Size of the last snapshot in bytes."""
         self._started: tuple[Snapshot, _Pieces, int] | None = None
         self.stopped = False
+        self.keeps_whole_log = False
+        """Set if the transport cannot carry snapshots, so that any member may need any entry."""
+        self._has_warned = False
         self._work = Signal()
 
     def look(self) -> None:
@@ -74,6 +77,9 @@ class Compactor:
         since = applier.index - at
         size = applier.grown - self._grown + since * _ENTRY
         if (since < self._threshold and size < _LARGE) or self._started is not None or applier.busy:
+            return
+        if self.keeps_whole_log:
+            self._warn_of_growth()
             return
         # A snapshot from the leader is still being written, and it supersedes the current state.
         if self._storage.snapshot.index < log.snapshot.index:
@@ -89,6 +95,15 @@ class Compactor:
             keep = since // 2
             self._started = Snapshot(applier.index, term, log.membership_at(applier.index)), pieces, keep
             self._work.set()
+
+    def _warn_of_growth(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "%s does not compact its Raft log, which therefore grows without limit: its transport cannot carry "
+                "snapshots. Use a transport with run() and send(), such as GrpcRaftTransport",
+                self._core.id,
+            )
 
     def _pieces(self) -> _Pieces | None:
         try:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, cast
 
 import anyio
 from grpclib.const import Status
@@ -22,13 +23,16 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
 from orbit_net._cluster.raft.applier import restoring
+from orbit_net._cluster.raft.basic_messages import completed_request
+from orbit_net._cluster.raft.call_sender import CallAdapter, has_only_calls
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._cluster.raft.core.log import EntryId, RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core.messages import HardState, Snapshot
+from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, HardState, Snapshot, VoteRequest
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
+from orbit_net._cluster.raft.grpc_transport import overrides_calls
 from orbit_net._cluster.raft.member_check import MemberCheck
 from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
@@ -53,7 +57,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.messages import CoreStatus, Message
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._cluster.raft.storage.memory import Storage
-    from orbit_net._cluster.raft.transport import RaftTransport
+    from orbit_net._cluster.raft.transport import MessageTransport, RaftTransport, UnaryTransport
     from orbit_net._cluster.raft.waiters import PendingRequest
     from orbit_net.security import ClusterSecurity
 
@@ -103,6 +107,20 @@ _TRANSPORT: Final = (
     Method("run", ("receiver",), is_plain=False, is_required=False, keywords=("task_status",)),
     Method("send", ("message",), is_required=False),  # a cluster of one node sends nothing
 )
+
+
+def _message_transport(transport: UnaryTransport) -> MessageTransport:
+    """Return ``transport``, or an adapter if it has only Orbit-RS's methods. Raises :class:`ConfigurationError`."""
+    if has_only_calls(transport):
+        return CallAdapter(transport)
+    missing = [name for name in ("run", "send") if not callable(getattr(transport, name, None))]
+    if missing:
+        raise ConfigurationError(
+            f"{type(transport).__name__} is not a RaftTransport: it lacks {' and '.join(missing)}. It needs run and "
+            "send, or else all of send_vote_request, send_append_entries and broadcast_heartbeat"
+        )
+    implements("transport", transport, "a RaftTransport", _TRANSPORT)
+    return cast("MessageTransport", transport)
 
 
 @set_module("orbit_net.raft")
@@ -167,6 +185,8 @@ class RaftConsensus(Openable):
         self.snapshots = SnapshotIntake(self.config.max_snapshot, getattr(storage, "directory", None))
         self.recognition = PeerAuthenticator(node_id, security)
         self._first = readable(Membership.of(map(str, cluster_nodes)))
+        self._uses_calls = False
+        self._has_only_calls = False
         self._checks_members = True
         self._member_check: MemberCheck | None = None
         self._state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
@@ -206,8 +226,11 @@ class RaftConsensus(Openable):
             self._stop()  # a task that is cancelled before it starts does not run its finally block
             self.storage.close()
 
-    async def start(self, transport: RaftTransport) -> None:
+    async def start(self, transport: RaftTransport | UnaryTransport) -> None:
         """Recover from storage and start participating in the cluster.
+
+        With a ``transport`` that has only the three methods of Orbit-RS's trait, the log is never compacted, and
+        changes of members and leadership transfers raise :class:`ConfigurationError`.
 
         Raises :class:`StorageError`, or :class:`ConfigurationError` if ``transport`` lacks a method of
         :class:`RaftTransport`. In both cases nothing has been started.
@@ -216,19 +239,21 @@ class RaftConsensus(Openable):
             raise ConfigurationError("start() must be called inside 'async with RaftConsensus(...) as consensus'")
         if self._driver is not None:
             raise ConfigurationError("a RaftConsensus can be started only once; create a new one")
-        missing = [name for name in ("run", "send") if not callable(getattr(transport, name, None))]
-        if missing:
-            raise ConfigurationError(
-                f"{type(transport).__name__} is not a RaftTransport: it lacks {' and '.join(missing)}. Raft sends its "
-                "messages through these methods; subclass GrpcRaftTransport to inherit them"
-            )
-        implements("transport", transport, "a RaftTransport", _TRANSPORT)
-        load = partial(recover, config=self.config.in_ticks(), random=self._random)
+        sender = _message_transport(transport)
+        self._has_only_calls = isinstance(sender, CallAdapter)
+        self._uses_calls = self._has_only_calls or overrides_calls(transport)
+        config = self.config.in_ticks()
+        if self._uses_calls:
+            config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
+        load = partial(recover, config=config, random=self._random)
         storage = adapted(self.storage)
         core = await run_to_completion(load, str(self.node_id), self._first, storage, self._state_machine)
-        router = self._router = MessageRouter(str(self.node_id), self.replies, transport)
+        router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self.recognition.begin(self._driver, router.reaches)
+        if self._has_only_calls:
+            core.cluster_id.may_generate = False
+            self._driver.keep_whole_log()
         if self.storage is self._default_storage:
             self._driver.before_first_command(self._warn_of_default_storage)
         listed = self._first.voters
@@ -236,7 +261,7 @@ class RaftConsensus(Openable):
             self._member_check = MemberCheck(listed, core, transport, self._tasks)
         # Start the transport first: the driver's first iteration may already send messages.
         with outside_call():  # a handler may start the node, which then applies the commands of all callers
-            await self._tasks.start(transport.run, self)
+            await self._tasks.start(sender.run, self)
             self._tasks.start_soon(self._run, self._driver)
             self._tasks.start_soon(self.events.run, self._driver.stop)
             self._tasks.start_soon(self.events.watch)
@@ -407,6 +432,7 @@ class RaftConsensus(Openable):
         within an election timeout. This node then remains the leader.
         """
         driver = self._running()
+        self._require_messages("transfer leadership")
         await self._settle(driver, self.config.limit(timeout), driver.transfer_leadership(str(target)))
         term = driver.core.term
         await self._until(lambda: driver.core.transferee is None or driver.core.term > term, timeout)
@@ -490,12 +516,20 @@ class RaftConsensus(Openable):
         command: RaftCommand,
         timeout: Timeout,
     ) -> int:
+        self._require_messages("change the members")
         # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
         # node that is not the leader fails immediately.
         await self._until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
         limit = self.config.limit(timeout)
         index, _ = await self._settle(driver, limit, driver.change_membership(change, encode_command(command)))
         return index
+
+    def _require_messages(self, operation: str) -> None:
+        if self._has_only_calls:
+            raise ConfigurationError(
+                f"{self.node_id} cannot {operation}: its Raft transport has only the three methods of Orbit-RS, which "
+                "cannot carry that; use a transport with run() and send(), such as GrpcRaftTransport"
+            )
 
     # --- interface to the transport and the service ----------------------------------------------
 
@@ -517,10 +551,14 @@ class RaftConsensus(Openable):
     async def ask(self, message: Any, *, size: int = 0) -> Message:
         """Process a Raft request that another node sent as a unary RPC, and return this node's response.
 
-        ``size`` is the number of bytes that the request will write to storage.
+        A transport of your own passes each :class:`VoteRequest` and :class:`AppendEntriesRequest` to this method of the
+        target node, after authenticating the sender. ``size`` is the number of bytes that the request will write to
+        storage. Raises ``GRPCError`` with UNAVAILABLE if this node is not running, or does not respond within 5 s.
         """
         if self._driver is None or self._driver.stopped:
             raise GRPCError(Status.UNAVAILABLE, f"Raft node {self.node_id} is not running")
+        if self._uses_calls and isinstance(message, VoteRequest | AppendEntriesRequest) and not message.context:
+            message = completed_request(message, self._driver.core)
         return await self.replies.ask(message, self._driver.receive, size=size)
 
     def _on_turn(self) -> None:
@@ -636,7 +674,7 @@ async def wait_failed(consensus: RaftConsensus) -> None:
         await consensus.wait_stopped()
 
 
-def transport_of(consensus: RaftConsensus) -> RaftTransport | None:
+def transport_of(consensus: RaftConsensus) -> MessageTransport | None:
     """Return a node's transport, or None before it has started."""
     router = consensus._router  # noqa: SLF001
     return None if router is None else router._transport  # noqa: SLF001

@@ -25,7 +25,7 @@ from orbit_net._cluster.raft.storage.encoding import (
     encode_entries,
     encode_membership,
 )
-from orbit_net.errors import ConfigurationError, DecodeError
+from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId, context_of
 from orbit_net.proto.orbit.consensus import (
     AppendEntriesRequestProto,
@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 
 
 _NO_OP: Final = '"HeartBeat"'
-_ANY_TERM: Final = 2**63
+ANY_TERM: Final = 2**63
+"""The term of a hint that names none: every entry up to its index may match."""
 
 _new_entry: Final = builder(Entry)
 _new_request: Final = builder(AppendEntriesRequest)
@@ -202,7 +203,7 @@ def append_response_from_proto(
     if not message.hinted:
         if request is None:
             raise DecodeError("cannot decode an AppendEntries response that has no match index without its request")
-        context, rejected, term = request.context, request.prev_log_index, _ANY_TERM
+        context, rejected, term = request.context, request.prev_log_index, ANY_TERM
         match = rejected + len(request.entries) if message.success else min(rejected, message.last_log_index + 1) - 1
     return _new_response(
         message.term,
@@ -271,11 +272,25 @@ def message_from_proto(message: PeerMessageProto, target: str) -> Message:
 def _entry_to_proto(entry: Entry) -> LogEntryProto:
     # The no-op that starts a term (§8). Orbit-RS parses every command as JSON, so send its no-op command.
     no_op = not entry.command
-    command = _NO_OP if no_op else entry.command.decode("utf-8", "surrogateescape")
+    try:
+        command = _NO_OP if no_op else entry.command.decode()
+    except (AttributeError, UnicodeDecodeError):
+        command = _command_text(entry)
     membership = b"" if entry.membership is None else encode_membership(entry.membership)
     context = dict(entry.context) if entry.context else {}
     # Hot path: keywords would double the cost of the constructor.
     return LogEntryProto(entry.term, entry.index, command, entry.timestamp, membership, no_op, context)
+
+
+def _command_text(entry: Entry) -> str:
+    """Return a command that is not UTF-8 bytes, if it is text as in Orbit-RS. Raises :class:`EncodeError`."""
+    command: object = entry.command
+    if isinstance(command, str):
+        return command
+    raise EncodeError(
+        f"cannot send Raft entry {entry.index}: its command must be a str or UTF-8 bytes; encode other data, for "
+        "example as JSON or Base64"
+    )
 
 
 def _entry_from_proto(message: LogEntryProto) -> Entry:

@@ -231,6 +231,10 @@ class Driver:
         """Call ``notify()`` before the first command is applied that does not change the members."""
         self._applier.on_first_command = notify
 
+    def keep_whole_log(self) -> None:
+        """Take no snapshots."""
+        self._compactor.keeps_whole_log = True
+
     def forget(self, waiter: PendingRequest) -> None:
         """Drop the waiter of an abandoned proposal. The proposal may still be applied."""
         self.waiters.forget(waiter)

@@ -14,17 +14,20 @@ from anyio import TASK_STATUS_IGNORED
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import start_shared
-from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance, invalid_argument
 from orbit_net._cluster.directory.call_channels import CallChannels
+from orbit_net._cluster.raft.call_sender import CALLS, CallSender, calling_node
+from orbit_net._cluster.raft.convert import node_name
+from orbit_net._cluster.raft.lingering_channels import LingeringChannels
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._rpc.client.channel_factory import SIZE_SETTING, ChannelFactory
 from orbit_net.client import TransportConfig
-from orbit_net.errors import ConfigurationError, NodeNotFound, OrbitError
+from orbit_net.errors import ConfigurationError, DecodeError, EncodeError, NodeNotFound, OrbitError
 from orbit_net.net import parse_address
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.security import tls_of
@@ -51,8 +54,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _log: Final = logging.getLogger("orbit_net.raft")
 
-_MAX_WITHOUT_ADDRESS: Final = 256
-"""The nodes without an address whose warnings are tracked: far more than a Raft cluster has members."""
+_MAX_TRACKED: Final = 256
+"""The nodes whose warnings are tracked: far more than a Raft cluster has members."""
 
 
 class Done:
@@ -72,8 +75,12 @@ class GrpcRaftTransport(Openable):
     """Sends Raft messages to other nodes over gRPC, with one channel per peer.
 
     Messages to one peer stay in order, peers do not block each other, and a message that cannot be sent is dropped.
-    orbit_net peers share one long-lived stream. Orbit-RS peers get unary calls, whose connections are kept while the
-    transport runs or inside ``async with transport``; elsewhere each call opens its own.
+    orbit_net peers share one long-lived stream. Orbit-RS peers get unary calls.
+
+    :meth:`send_vote_request`, :meth:`send_append_entries` and :meth:`broadcast_heartbeat` can be called without a
+    :class:`RaftConsensus`. Inside ``async with transport`` they keep their connections. Elsewhere a single call closes
+    its connection, and repeated calls share one until it has been idle for 5 s. If a subclass overrides one of the
+    three methods, a :class:`RaftConsensus` sends its requests through them instead of the stream.
 
     Args:
         node_id: This node's ID.
@@ -121,7 +128,11 @@ class GrpcRaftTransport(Openable):
         self._first_addresses: dict[str, str] = {}
         self._peers: dict[str, RaftPeer] = {}
         self._heartbeat_log = LogRateLimiter(OUTAGE)
-        self._no_address_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_WITHOUT_ADDRESS)
+        self._missed_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_TRACKED)
+        self._wrong_sender_log = KeyedLogRateLimiter()
+        self._lingering = LingeringChannels()
+        self._call_sender: CallSender | None = None
+        self._no_address_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_TRACKED)
         self._tasks: TaskGroup | None = None
         self._receiver: Receiver | None = None
         self._recognition: PeerAuthenticator | None = None
@@ -147,12 +158,13 @@ class GrpcRaftTransport(Openable):
         return self
 
     async def aclose(self) -> None:
-        """Close the channels that :meth:`open` keeps for unary calls to other nodes."""
+        """Close the channels that are kept for unary calls to other nodes."""
         # If another task has closed them, this task may still have to exit their block.
         if self._calls is not None:
             self._closed, self._calls = self._calls, None
         if self._closed is not None:
             await self._closed.aclose()
+        await self._lingering.aclose()
 
     async def run(self, receiver: Receiver, *, task_status: TaskStatus[None] = TASK_STATUS_IGNORED) -> None:
         """Run the peer connections until cancelled. Raises :class:`ConfigurationError` if already running."""
@@ -191,7 +203,8 @@ class GrpcRaftTransport(Openable):
             self.check_address(address)
 
     def _metadata(self) -> Mapping[str, str]:
-        return {} if self._recognition is None else self._recognition.metadata
+        recognition = self._recognition or calling_node.get()
+        return {} if recognition is None else recognition.metadata
 
     def _report_cluster(self, peer: str, foreign: bool) -> None:
         if self._recognition is not None:
@@ -200,15 +213,27 @@ class GrpcRaftTransport(Openable):
     async def _run_peers(self, receiver: Receiver, task_status: TaskStatus[None]) -> None:
         async with anyio.create_task_group() as self._tasks:
             self._receiver = receiver
+            if overrides_calls(self):
+                self._call_sender = CallSender(
+                    self, receiver, self._tasks, fallback=self._send_on_stream, timeout=self._request_timeout
+                )
             task_status.started()
             try:
                 await anyio.sleep_forever()
             finally:
                 self._peers.clear()
-                self._receiver = None
+                self._receiver = self._call_sender = None
 
     def send(self, message: Message) -> None:
         """Queue a message without waiting. It is dropped if the target's address is unknown."""
+        if self._call_sender is not None:
+            self._call_sender.send(message)
+        elif (peer := self._peers.get(message.target)) is not None:  # hot path: saves a call
+            peer.send(message)
+        else:
+            self._send_on_stream(message)
+
+    def _send_on_stream(self, message: Message) -> None:
         peer = self._peers.get(message.target) or self._connect(message.target)
         if peer is not None:
             peer.send(message)
@@ -268,8 +293,10 @@ class GrpcRaftTransport(Openable):
         self._addresses[peer] = address
         self._first_addresses.setdefault(peer, address)
         # Another node may have taken over the address: then its channel stays.
-        if self._calls is not None and before is not None and before not in self._addresses.values():
-            self._calls.drop(before)
+        if before is not None and before not in self._addresses.values():
+            self._lingering.drop(before)
+            if self._calls is not None:
+                self._calls.drop(before)
         if peer in self._peers:
             self._peers[peer].move(address)
         return Done()
@@ -277,37 +304,76 @@ class GrpcRaftTransport(Openable):
     # --- unary calls, as in Orbit-RS -------------------------------------------------------------
 
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        """Call RequestVote on ``target``. Raises :class:`NodeNotFound` or :class:`RpcError`."""
-        return await self._ask(target, lambda stub: ask_vote(stub, request, self._request_timeout, self._metadata()))
+        """Call RequestVote on ``target``.
+
+        Raises :class:`NodeNotFound`, :class:`RpcError`, or :class:`DecodeError` if another node responds.
+        """
+        response = await self._ask(
+            target, lambda stub: ask_vote(stub, request, self._request_timeout, self._metadata())
+        )
+        if not _is_from(response.sender, target):
+            raise DecodeError(f"expected a Raft vote from {target}, got one from {response.sender}; check its address")
+        return response
 
     async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
-        """Call AppendEntries on ``target``. Raises :class:`NodeNotFound` or :class:`RpcError`."""
-        return await self._ask(target, lambda stub: ask_append(stub, request, self._request_timeout, self._metadata()))
+        """Call AppendEntries on ``target``. A response from another node is returned, with a warning.
+
+        A command is a str or UTF-8 bytes. An empty one is Raft's no-op, which is sent as Orbit-RS's ``"HeartBeat"``
+        with ``no_op`` set. Raises :class:`NodeNotFound`, :class:`RpcError`, or :class:`EncodeError` for other commands.
+        """
+        response = await self._ask(
+            target, lambda stub: ask_append(stub, request, self._request_timeout, self._metadata())
+        )
+        if not _is_from(response.sender, target):
+            level = self._wrong_sender_log.level(target, anyio.current_time())
+            text = "%s sent Raft entries to %s, but %s has responded; check its address, and count by follower_id"
+            _log.log(level, text, self.node_id, target, response.sender)
+        return response
 
     async def broadcast_heartbeat(
         self, nodes: Iterable[NodeId], request: AppendEntriesRequest
     ) -> list[AppendEntriesResponse]:
         """Call AppendEntries on all ``nodes`` concurrently, and return the responses of those that succeed.
 
-        If all fail, a warning is logged, at most once a minute.
+        If all fail, or one keeps failing, a warning is logged, at most once a minute. Raises :class:`EncodeError` like
+        :meth:`send_append_entries`.
         """
         answers: list[AppendEntriesResponse] = []
+        failures: dict[NodeId, str] = {}
 
         async def ask(node: NodeId) -> None:
             try:
                 answers.append(await self.send_append_entries(node, request))
-            except OrbitError:
-                return
+            except EncodeError:
+                raise
+            except OrbitError as error:
+                failures[node] = str(error)
+            else:
+                if self._missed_logs:
+                    self._missed_logs.pop(str(node), None)
 
         asked = [(node,) for node in nodes]
         if asked:
             await gather(ask, asked)
             if answers:
                 self._heartbeat_log.reset()
-            else:
-                level, extra = self._heartbeat_log.level(anyio.current_time()), {"node": str(self.node_id)}
-                _log.log(level, "%s: Raft heartbeat failed for all %d nodes", self.node_id, len(asked), extra=extra)
+            if failures and calling_node.get() is None:  # a node logs its own failures
+                self._log_missed(failures, is_total=not answers)
         return answers
+
+    def _log_missed(self, failures: Mapping[NodeId, str], *, is_total: bool) -> None:
+        now, extra = anyio.current_time(), {"node": str(self.node_id)}
+        if is_total:
+            level = self._heartbeat_log.level(now)
+            _log.log(level, "%s: Raft heartbeat failed for all %d nodes", self.node_id, len(failures), extra=extra)
+            return
+        for node, cause in failures.items():
+            name = str(node)
+            limiter = self._missed_logs.get(name)
+            if limiter is None:
+                limiter = self._missed_logs[name] = LogRateLimiter.for_connections()
+            text = "%s: Raft heartbeat failed for %s: %s"
+            _log.log(limiter.level(now), text, self.node_id, name, cause, extra={**extra, "peer": name})
 
     async def _ask(self, target: NodeId, call: Callable[[RaftConsensusStub], Awaitable[T]]) -> T:
         address = self._addresses.get(str(target))
@@ -315,12 +381,25 @@ class GrpcRaftTransport(Openable):
             raise NodeNotFound(f"no address is known for node {target}")
         if self._calls is not None:
             return await call(RaftConsensusStub(self._calls.get(address)))
-        # No task reloads the certificates here, so a new factory reads them for this call.
-        async with self._new_factory().make(address) as channel:
-            return await call(RaftConsensusStub(channel))
+        # No task reloads the certificates of the shared factory here, so a new one reads them for each channel.
+        return await self._lingering.call(
+            address, lambda: self._new_factory().make(address), lambda channel: call(RaftConsensusStub(channel))
+        )
 
     def __repr__(self) -> str:
         return f"<GrpcRaftTransport of {self.node_id} to {', '.join(sorted(self._addresses))}>"
+
+
+def _is_from(sender: str, target: NodeId) -> bool:
+    return sender == node_name(str(target))
+
+
+def overrides_calls(transport: object) -> bool:
+    """Return whether ``transport`` is a :class:`GrpcRaftTransport` with its own version of one of the three calls."""
+    return isinstance(transport, GrpcRaftTransport) and any(
+        getattr(getattr(transport, method.name), "__func__", None) is not getattr(GrpcRaftTransport, method.name)
+        for method in CALLS
+    )
 
 
 def address_tables(transport: object) -> tuple[Mapping[str, str], Mapping[str, str]]:

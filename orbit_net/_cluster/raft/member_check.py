@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._cluster.raft.core.raft import RaftCore
-    from orbit_net._cluster.raft.transport import RaftTransport
+    from orbit_net._cluster.raft.transport import UnaryTransport
 
 _log: Final = logging.getLogger("orbit_net.raft")
 
@@ -34,7 +34,7 @@ _log: Final = logging.getLogger("orbit_net.raft")
 class MemberCheck:
     """Compares the names in ``listed`` with the log of ``core``."""
 
-    def __init__(self, listed: frozenset[str], core: RaftCore, transport: RaftTransport, tasks: Tasks) -> None:
+    def __init__(self, listed: frozenset[str], core: RaftCore, transport: UnaryTransport, tasks: Tasks) -> None:
         self._listed = listed
         self._core = core
         self._transport = transport

@@ -45,9 +45,47 @@ class Receiver(Protocol):
         ...
 
 
+class UnaryTransport(Protocol):
+    """The three methods of Orbit-RS's ``RaftTransport`` trait."""
+
+    async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
+        """Send a vote request and return the response. Raises an :class:`OrbitError` on failure."""
+        ...
+
+    async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
+        """Send an AppendEntries request and return the response. Raises an :class:`OrbitError` on failure."""
+        ...
+
+    async def broadcast_heartbeat(
+        self, nodes: Iterable[NodeId], request: AppendEntriesRequest
+    ) -> list[AppendEntriesResponse]:
+        """Send one request to several nodes concurrently, and return the responses that arrive."""
+        ...
+
+
+class MessageTransport(Protocol):
+    """The methods through which a running node uses its transport."""
+
+    async def run(self, receiver: Receiver, *, task_status: TaskStatus[None]) -> None:
+        """Deliver incoming messages until cancelled."""
+        ...
+
+    def send(self, message: Message) -> None:
+        """Send a message without waiting."""
+        ...
+
+    def update_node_address(self, node_id: NodeId, address: str) -> object:
+        """Set a node's address."""
+        ...
+
+
 @set_module("orbit_net.raft")
-class RaftTransport(Protocol):
+class RaftTransport(UnaryTransport, Protocol):
     """The interface that sends Raft messages to other nodes. Node names in messages are ``str(NodeId)``.
+
+    :meth:`RaftConsensus.start` uses :meth:`run`, :meth:`send` and :meth:`update_node_address`. A transport may instead
+    have only the three methods of Orbit-RS's trait: ``send_vote_request``, ``send_append_entries`` and
+    ``broadcast_heartbeat``. Its cluster then has fixed members, and no snapshots or leadership transfers.
 
     A transport never retries, because Raft resends what still matters. Two methods are optional:
     ``check_address(address)`` raises :class:`~orbit_net.errors.ConfigurationError` for an invalid address before a
@@ -64,18 +102,4 @@ class RaftTransport(Protocol):
 
     def update_node_address(self, node_id: NodeId, address: str) -> object:
         """Set a node's address, with immediate effect. The return value is ignored."""
-        ...
-
-    async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        """Send a vote request and return the response. Raises an :class:`OrbitError` on failure."""
-        ...
-
-    async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
-        """Send an AppendEntries request and return the response. Raises an :class:`OrbitError` on failure."""
-        ...
-
-    async def broadcast_heartbeat(
-        self, nodes: Iterable[NodeId], request: AppendEntriesRequest
-    ) -> list[AppendEntriesResponse]:
-        """Send one request to several nodes concurrently, and return the responses that arrive."""
         ...

@@ -120,15 +120,14 @@ async def test_proposal_is_dropped_while_an_untrusted_orbit_rs_node_leads(caplog
         assert "persist no log: default:x" in caplog.text
 
 
-async def test_raft_transport_without_run_and_send_is_rejected():
-    class Trait:
+async def test_raft_transport_with_a_part_of_the_trait_is_rejected():
+    class Part:
         async def send_vote_request(self, target, request): ...
         async def send_append_entries(self, target, request): ...
-        async def broadcast_heartbeat(self, nodes, request): ...
 
     async with RaftConsensus(NodeId("a"), [NodeId("a")]) as consensus:
-        with pytest.raises(ConfigurationError, match="Trait is not a RaftTransport: it lacks run and send"):
-            await consensus.start(Trait())
+        with pytest.raises(ConfigurationError, match=r"Part is not a RaftTransport: .* broadcast_heartbeat"):
+            await consensus.start(Part())
 
 
 async def test_raft_nodes_elect_and_commit_over_unary_rpcs_without_the_streaming_rpc(monkeypatch):

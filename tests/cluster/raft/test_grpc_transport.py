@@ -71,7 +71,7 @@ async def ask_everything(transport):
         assert len(await transport.broadcast_heartbeat(NODES, HEARTBEAT)) == 2
 
 
-async def test_raft_transport_reuses_connections_only_while_it_is_open():
+async def test_raft_transport_keeps_its_connections_while_it_is_open():
     async with polite() as (one, first), polite() as (two, second):
         transport = GrpcRaftTransport(NodeId("a"), dict(zip(NODES, (first, second), strict=True)))
         async with transport:
@@ -82,6 +82,7 @@ async def test_raft_transport_reuses_connections_only_while_it_is_open():
             assert len(two.connections) == 1
         await until(lambda: not (one.connections or two.connections))
         await ask_everything(transport)
+        await transport.aclose()
         await until(lambda: not (one.connections or two.connections))
 
 

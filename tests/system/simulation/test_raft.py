@@ -12,7 +12,7 @@ from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
-from support.simulation.raft.variant import NOTICES, Variant
+from support.simulation.raft.variant import LOSSES, NOTICES, Variant
 from support.simulation.runs import assert_deterministic
 from support.simulation.violation import InvariantViolation
 
@@ -33,6 +33,13 @@ def test_raft_invariants_hold_under_simulated_faults(seed):
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
 def test_raft_invariants_hold_with_commit_notices(seed):
     assert simulate(seed, variant=NOTICES).ledger.highest > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("calls", "variant"), [("whole", Variant()), ("basic", LOSSES)], ids=["whole", "basic"])
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_raft_invariants_hold_over_the_three_methods_of_orbit_rs(seed, calls, variant):
+    assert simulate(seed, 4_000, variant.over_calls(calls)).ledger.highest > 20
 
 
 @pytest.mark.slow

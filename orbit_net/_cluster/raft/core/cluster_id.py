@@ -31,13 +31,15 @@ class ClusterId:
     node that does not already have it.
     """
 
-    __slots__ = ("_confirmed", "_log", "_random", "claim")
+    __slots__ = ("_confirmed", "_log", "_random", "claim", "may_generate")
 
     def __init__(self, log: RaftLog, random: Random) -> None:
         self._log = log
         self._random = random
         self._confirmed = 0
         self.claim = 0
+        self.may_generate = True
+        """False if the transport may be unable to carry the membership entry that stores a new ID."""
 
     @property
     def number(self) -> int:

@@ -483,7 +483,8 @@ class RaftCore:
         # §8: a no-op in the new term commits the entries of earlier leaders. The very first one carries the membership,
         # so that a node which restarts with an empty log learns it and can campaign. It also carries the cluster ID, so
         # a log that has none yet gets one in the same way.
-        self._append(b"", None if log.last_index and self.cluster_id.number else log.membership)
+        membership = None if log.last_index and self.cluster_id.number else log.membership
+        self._append(b"", membership if self.cluster_id.may_generate else None)
         self._since_heartbeat = 0
 
     def _track_members(self) -> None:
@@ -651,6 +652,7 @@ class RaftCore:
         if answer["success"] and not request.entries and self._settled and not log.installing:
             # A heartbeat response must not wait for a slow disk, or the leader would fail its quorum check.
             answer["match"] = min(answer["match"], log.stable)
+            answer["last_log_index"] = log.stable
             outbox = self._messages
         self._answer_append(request, outbox, **answer)
 

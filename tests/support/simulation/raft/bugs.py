@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.raft import consensus, driver
+from orbit_net._cluster.raft import basic_messages, consensus, driver
 from orbit_net._cluster.raft.applier import Applier
+from orbit_net._cluster.raft.basic_messages import PeerLink
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core import quorum
 from orbit_net._cluster.raft.core import raft as core
@@ -214,6 +215,23 @@ BUGS = {
         "None if log.last_index and self.cluster_id.number else log.membership",
         "None",
         LOSSES,
+    ),
+    # --- basic messages
+    "a basic response acknowledges the follower's whole log": Bug(
+        basic_messages,
+        "_with_match",
+        "min(previous, response.last_log_index)",
+        "response.last_log_index",
+        RIVALS.over_calls("basic"),
+    ),
+    "a basic heartbeat acknowledges what is not durable": Bug(
+        basic_messages, "_with_match", "min(previous, response.last_log_index)", "previous", RIVALS.over_calls("basic")
+    ),
+    "a lost log behind basic messages is not detected": Bug(
+        PeerLink, "_track_log", "0 < response.rejected <= acknowledged", "False", LOSSES.over_calls("basic"), seed=5
+    ),
+    "a node admits itself before it has caught up": Bug(
+        consensus, "completed_request", " and _has_caught_up(request, core)", "", LOSSES.over_calls("basic")
     ),
     # --- reads
     "a read asks no majority": Bug(

@@ -9,6 +9,7 @@ from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, Membership
 from support.simulation.faults import Faults
+from support.simulation.raft.calling_member import CallingMember
 from support.simulation.raft.clients import Clients
 from support.simulation.raft.faults import RaftFaults
 from support.simulation.raft.ledger import Ledger
@@ -69,7 +70,7 @@ class Cluster:
         self.clients.check(self._converged_hosts() if core.pre_vote or core.check_quorum else [])
 
     def member(self, host, founders):
-        return Member(self, host, founders)
+        return (CallingMember if self.variant.calls else Member)(self, host, founders)
 
     # --- what members ask ------------------------------------------------------------------------
 

@@ -83,7 +83,7 @@ class Member:
         error = None
         try:
             async with consensus:
-                await consensus.start(self)
+                await consensus.start(self.transport(consensus))
                 self.consensus = consensus
                 founder = bool(self._founders) and not self.witness.anew
                 self.observer = Observer(self, consensus, founder=founder)
@@ -99,6 +99,10 @@ class Member:
         cluster.world.after(0, cluster.ended, self, error)
 
     # --- what a RaftTransport has ----------------------------------------------------------------
+
+    def transport(self, consensus):
+        """Return the transport of a new incarnation."""
+        return self
 
     async def run(self, receiver, *, task_status):
         def receive(packet):
@@ -131,7 +135,7 @@ class Member:
     def send(self, message):
         """Check a message and send it."""
         try:
-            self._check(message)
+            self.check(message)
         except InvariantViolation as error:
             self.cluster.world.broke(error)
         address = self._addresses.get(message.target)
@@ -153,7 +157,7 @@ class Member:
     def update_node_address(self, node_id, address):
         self._addresses[str(node_id)] = address
 
-    def _check(self, message):
+    def check(self, message):
         """Check that the term, vote and log claimed by a message are durable (figure 2)."""
         witness, ledger = self.witness, self.cluster.ledger
         vote = None

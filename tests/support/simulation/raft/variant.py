@@ -40,11 +40,19 @@ class Variant:
     trouble: float = 2.0
     troubles: tuple[str, ...] = TROUBLES
     config: RaftConfig = _CONFIG
+    calls: str | None = None
+    """If set, the transport has only Orbit-RS's three methods, and carries "whole" or "basic" messages."""
 
     @property
     def kinds(self):
         """The names in ``troubles``, weighted so that healing is as likely as partitioning."""
         return *self.troubles, *("heal" for name in self.troubles if name in _CUTS)
+
+    def over_calls(self, calls):
+        """Return this variant on Orbit-RS's three methods, without the faults that need other messages."""
+        unsupported = "transfer", "depose", "add", "remove", "many", "estrange"
+        troubles = tuple(name for name in self.troubles if name not in unsupported)
+        return replace(self, calls=calls, spares=0, troubles=troubles)
 
     @classmethod
     def of(cls, random):
