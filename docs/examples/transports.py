@@ -5,13 +5,14 @@ Two nodes run in this process, and talk over loopback.
 
 import sys
 from contextlib import AsyncExitStack
+from tempfile import TemporaryDirectory
 
 import anyio
 
 from orbit_net import orbit_rs as orbit
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.proto.orbit.shared import HealthCheckRequest, InvocationRequestProto, MessageContentProto, MessageProto
-from orbit_net.raft import RaftService, UserCommand
+from orbit_net.raft import DurableStorage, KeyValueStore, RaftService, UserCommand
 from orbit_net.server import Server
 from orbit_net.transactions import TransactionNode
 
@@ -44,9 +45,12 @@ async def main() -> None:
     banks: dict[orbit.NodeId, TransactionNode] = {}
     rafts: dict[orbit.NodeId, orbit.RaftConsensus] = {}
     async with AsyncExitStack() as stack:
+        folder = stack.enter_context(TemporaryDirectory())  # in production, Raft's log must outlive the process
         # Each node serves all four transports on one port.
         for node in NODES:
-            rafts[node] = await stack.enter_async_context(orbit.RaftConsensus(node, NODES, RAFT))
+            storage = DurableStorage(f"{folder}/{node.key}")
+            raft = orbit.RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
+            rafts[node] = await stack.enter_async_context(raft)
             bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
             bank.register("Account", Account())
             streams, health = orbit.OrbitConnectionService(node, echo, strict_drain=True), orbit.OrbitHealthService()
@@ -89,8 +93,11 @@ async def main() -> None:
         print("transaction:", type(decision).__name__, "->", type(response).__name__)
 
         # Raft: the nodes elect a leader, which replicates a command.
+        watchers = await stack.enter_async_context(anyio.create_task_group())
+        stack.callback(watchers.cancel_scope.cancel)
         for node, raft in rafts.items():
             await raft.start(orbit.GrpcRaftTransport(node, addresses))
+            watchers.start_soon(raft.wait_stopped)  # raises if Raft fails
         leader = await rafts[NODES[0]].wait_leader()
         await rafts[leader].propose(UserCommand("hello"))
         print("raft: committed on", len(rafts), "nodes")

@@ -5,6 +5,7 @@
 
 import json
 from contextlib import AsyncExitStack
+from tempfile import TemporaryDirectory
 
 import anyio
 
@@ -13,7 +14,7 @@ from generated.placement.services import RegistryBase, RegistryStub
 from orbit_net import orbit_rs as orbit
 from orbit_net.client import Channel
 from orbit_net.proto.orbit.shared import NodeIdProto
-from orbit_net.raft import RaftCommand, RaftService, UserCommand
+from orbit_net.raft import DurableStorage, RaftCommand, RaftService, UserCommand
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 
@@ -64,13 +65,18 @@ async def main() -> None:
     addresses: dict[orbit.NodeId, str] = {}
     rafts: dict[orbit.NodeId, orbit.RaftConsensus] = {}
     async with AsyncExitStack() as stack:
+        folder = stack.enter_context(TemporaryDirectory())  # in production, Raft's log must outlive the process
         for node in NODES:
-            raft = orbit.RaftConsensus(node, NODES, RAFT, state_machine=Owners())
+            storage = DurableStorage(f"{folder}/{node.key}")
+            raft = orbit.RaftConsensus(node, NODES, RAFT, state_machine=Owners(), storage=storage)
             rafts[node] = await stack.enter_async_context(raft)
             server = await stack.enter_async_context(Server([Registry(raft), RaftService(raft)]))
             [addresses[node]] = await server.listen("127.0.0.1:0")
+        watchers = await stack.enter_async_context(anyio.create_task_group())
+        stack.callback(watchers.cancel_scope.cancel)
         for node, raft in rafts.items():
             await raft.start(orbit.GrpcRaftTransport(node, addresses))
+            watchers.start_soon(raft.wait_stopped)  # raises if Raft fails
         leader = await rafts[NODES[0]].wait_leader()
 
         registry = RegistryStub(await stack.enter_async_context(Channel(addresses[leader])))

@@ -9,7 +9,7 @@ from itertools import cycle
 
 from orbit_net import orbit_rs as api
 from orbit_net.proto.orbit import shared
-from orbit_net.raft import Entry, RaftService
+from orbit_net.raft import Entry, MemoryStorage, RaftService
 from orbit_net.server import Server
 from orbit_net.transactions import ParticipantRegistry, TransactionService
 
@@ -25,6 +25,17 @@ _ONLY_FOLLOWS = api.RaftConfig(election_timeout=(3_000, 6_000), heartbeat_interv
 _YES = api.TransactionVote.yes()
 
 
+class _Discarding:
+    def apply(self, index: int, command: object) -> None:
+        pass
+
+    def snapshot(self) -> bytes:
+        return b""
+
+    def restore(self, data: bytes) -> None:
+        pass
+
+
 @asynccontextmanager
 async def serve() -> AsyncGenerator[str, None]:
     registries = {node: ParticipantRegistry() for node in _NODES}
@@ -33,7 +44,10 @@ async def serve() -> AsyncGenerator[str, None]:
     addresses = []
     async with AsyncExitStack() as stack:
         for node in _NODES:
-            follower = await stack.enter_async_context(api.RaftConsensus(node, [node, _ME], _ONLY_FOLLOWS))
+            follower = api.RaftConsensus(
+                node, [node, _ME], _ONLY_FOLLOWS, state_machine=_Discarding(), storage=MemoryStorage()
+            )
+            await stack.enter_async_context(follower)
             await follower.start(api.GrpcRaftTransport(node, {}))
             services = [
                 api.OrbitConnectionService(node, echo),
