@@ -415,18 +415,13 @@ class RaftError(OrbitError):
 
 
 class NotLeader(RaftError):
-    """This node is not the Raft leader. ``leader`` names the leader as text, if it is known."""
+    """This node is not the Raft leader. If one is known, ``leader_id`` is its ID, and ``leader`` that as text."""
+
+    leader_id: NodeId | None = None
 
     def __init__(self, leader: str | None = None) -> None:
         super().__init__(f"the leader is {leader}" if leader else "no leader is known")
         self.leader = leader
-
-    @property
-    def leader_id(self) -> NodeId | None:
-        """The leader as a :class:`~orbit_net.model.NodeId`, or None if it is unknown."""
-        from orbit_net.model import NodeId  # noqa: PLC0415 - the model imports this module
-
-        return NodeId.parse(str(self.leader)) if self.leader else None
 
 
 class ProposalDropped(RaftError):

@@ -10,7 +10,8 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
-from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped
+from orbit_net._cluster.raft.core.messages import not_leader
+from orbit_net.errors import OutcomeUnknown, ProposalDropped
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -173,7 +174,7 @@ class Waiters:
             return
         if read.index is None:
             # Another leader may have committed since, so this node's commit index is not reliable.
-            waiter.fail(NotLeader(leader))
+            waiter.fail(not_leader(leader))
         else:
             # Leadership at the time of the read is confirmed, but the state machine may still lag.
             heapq.heappush(self._confirmed, (read.index, read.token, waiter))

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, TypeAlias
 
 from orbit_net._base.public import set_module
 from orbit_net._cluster.raft.core.membership import Membership
+from orbit_net.errors import ConfigurationError, NotLeader
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -28,6 +30,15 @@ class _NodeName(str):
 
     def __ne__(self, other: object) -> bool:
         return not self == other
+
+
+def not_leader(leader: str | None) -> NotLeader:
+    """Return the error that names ``leader``, also as a :class:`NodeId`."""
+    error = NotLeader(leader)
+    if leader is not None:
+        with suppress(ConfigurationError):  # a core that is driven by hand may use any names
+            error.leader_id = NodeId.parse(leader)
+    return error
 
 
 @set_module("orbit_net.raft")

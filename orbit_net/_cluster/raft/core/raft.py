@@ -38,12 +38,13 @@ from orbit_net._cluster.raft.core.messages import (
     TimeoutNow,
     VoteRequest,
     VoteResponse,
+    not_leader,
 )
 from orbit_net._cluster.raft.core.quorum import Verdict
 from orbit_net._cluster.raft.core.read_only import ReadQueue, Rounds
 from orbit_net._cluster.raft.core.rejected_messages import RejectedMessages
 from orbit_net._cluster.raft.core.tracker import Progress, ProgressTracker, Replicator
-from orbit_net.errors import NotLeader, ProposalDropped
+from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -326,7 +327,7 @@ class RaftCore:
     def _require_leader(self, *, writes: bool = False) -> None:
         self.eligibility.require(self.log.membership, self.leader)
         if self.role is not Role.LEADER:
-            raise NotLeader(self.leader)
+            raise not_leader(self.leader)
         if writes and self.transferee is not None:
             raise ProposalDropped(f"leadership is being transferred to {self.transferee}")
 
