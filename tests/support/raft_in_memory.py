@@ -4,6 +4,7 @@ import json
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
+from anyio.lowlevel import checkpoint
 
 from orbit_net import orbit_rs
 from orbit_net.errors import NetworkError
@@ -35,6 +36,19 @@ async def eventually(condition, seconds=60):
             return value
         await anyio.sleep(0.1)
     raise AssertionError(f"still false after {seconds} s")
+
+
+async def in_no_time(function, *arguments):
+    """Await a function that waits for a thread, and keep the virtual clock from jumping meanwhile."""
+
+    async def keep_busy():
+        while True:
+            await checkpoint()
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(keep_busy)
+        await function(*arguments)
+        tasks.cancel_scope.cancel()
 
 
 class Ledger:
@@ -150,7 +164,7 @@ class MemoryCluster:
         options = {"state_machine": Ledger(), "storage": self.disks.setdefault(node, Disk()), **options}
         self.machines[node] = options["state_machine"]
         consensus = self.nodes[node] = await RaftConsensus(node, members, self.config, **options).open()
-        await consensus.start(self.transport(self, node))
+        await in_no_time(consensus.start, self.transport(self, node))
         return consensus
 
     async def stop(self, *nodes):

@@ -15,7 +15,7 @@ from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.raft import Entry
 from orbit_net.server import Server
 from support.cancellers import cancellable
-from support.raft_in_memory import A, B, C, eventually, warnings_of
+from support.raft_in_memory import A, B, C, eventually, in_no_time, warnings_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.posix("Unix sockets deliver synchronously")]
 virtual = pytest.mark.usefixtures("virtual_time")
@@ -38,7 +38,7 @@ class Follower(RaftConsensusBase):
 
     async def start(self):
         self.server = await Server([self]).open()
-        await self.server.listen(self.address)
+        await in_no_time(self.server.listen, self.address)
 
     async def stop(self):
         await self.server.aclose()

@@ -30,11 +30,12 @@ from support.raft_in_memory import (
     MessageTransport,
     basic,
     eventually,
+    in_no_time,
     memory_cluster,
     warnings_of,
 )
 
-pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow(all_loops=True), pytest.mark.usefixtures("virtual_time")]
 sockets = pytest.mark.posix("Unix sockets deliver synchronously")
 
 COMPACTING = replace(CONFIG, snapshot_threshold=2)
@@ -233,8 +234,9 @@ async def start_over_grpc(stack, folder, node, members, kind, config=CONFIG):
     machine, transport = Ledger(), kind(node, addresses)
     stack.push_async_callback(transport.aclose)
     raft = await stack.enter_async_context(RaftConsensus(node, members, config, state_machine=machine, storage=Disk()))
-    await (await stack.enter_async_context(Server([RaftService(raft)]))).listen(addresses[node])
-    await raft.start(transport)
+    server = await stack.enter_async_context(Server([RaftService(raft)]))
+    await in_no_time(server.listen, addresses[node])
+    await in_no_time(raft.start, transport)
     return raft, machine, transport
 
 

@@ -13,7 +13,7 @@ from orbit_net.errors import RaftError, StorageError
 from orbit_net.raft import RaftEventHandler, RaftService, UserCommand
 from orbit_net.server import Server
 from support.cancellers import cancellable
-from support.raft_in_memory import CONFIG, A, B, C, Disk, eventually
+from support.raft_in_memory import CONFIG, A, B, C, Disk, eventually, in_no_time
 
 pytestmark = [
     pytest.mark.anyio,
@@ -87,7 +87,7 @@ class Host:
     async def start(self):
         self.ended, started = anyio.Event(), anyio.Event()
         self.firm.tasks.start_soon(self.supervise, started)
-        await started.wait()
+        await in_no_time(started.wait)
 
     async def supervise(self, started):
         async with cancellable(self.firm.random, self.program, started) as self.cancel:

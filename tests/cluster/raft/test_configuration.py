@@ -34,6 +34,7 @@ from support.raft_in_memory import (
     Ledger,
     MessageTransport,
     eventually,
+    in_no_time,
     memory_cluster,
     warnings_of,
 )
@@ -76,6 +77,7 @@ async def test_default_storage_warns_once_and_only_of_commands(caplog):
 
 
 @sockets
+@pytest.mark.slow
 async def test_raft_server_drains_and_raises_the_error_of_the_storage(socket_folder):
     disk, errors, address = Disk(), [], f"unix:{socket_folder}/a"
 
@@ -103,6 +105,7 @@ async def test_raft_server_drains_and_raises_the_error_of_the_storage(socket_fol
 
 
 @sockets
+@pytest.mark.slow
 async def test_raft_server_goes_on_serving_after_its_node_is_closed(socket_folder):
     address = f"unix:{socket_folder}/a"
     async with anyio.create_task_group() as tasks, Channel(address) as channel:
@@ -140,6 +143,7 @@ async def test_founders_that_the_list_omits_are_reported_when_no_leader_is_elect
     assert "they differ in default:b, default:c" in warning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [CONFIG, COMPACTING], ids=["whole log", "compacted"])
 @pytest.mark.parametrize("listed", [(A, B), (A, C), (A, B, C)], ids=["original", "updated", "both"])
 async def test_restart_after_changes_of_members_logs_no_warning(config, listed, caplog):
@@ -162,13 +166,14 @@ async def test_restart_after_changes_of_members_logs_no_warning(config, listed, 
 async def start_on_sockets(stack, node, members, addresses, disk, config=CONFIG):
     raft = await stack.enter_async_context(RaftConsensus(node, members, config, state_machine=Ledger(), storage=disk))
     server = await stack.enter_async_context(Server([RaftService(raft)]))
-    await server.listen(addresses[node])
+    await in_no_time(server.listen, addresses[node])
     transport = GrpcRaftTransport(node, addresses)
-    await raft.start(transport)
+    await in_no_time(raft.start, transport)
     return raft, transport
 
 
 @sockets
+@pytest.mark.slow
 async def test_separate_clusters_with_compacted_logs_are_reported(socket_folder, caplog):
     addresses = {node: f"unix:{socket_folder}/{node.key}" for node in (A, B, D)}
     disks = {A: Disk(), B: Disk()}
@@ -205,6 +210,7 @@ async def test_change_of_members_passes_on_only_the_addresses_that_it_changes():
 
 
 @sockets
+@pytest.mark.slow
 async def test_stored_address_that_fails_is_logged_with_the_given_one_and_can_be_replaced(socket_folder, caplog):
     old, new = [{node: f"unix:{socket_folder}/{age}-{node.key}" for node in (A, B)} for age in ("old", "new")]
     disks = {A: Disk(), B: Disk()}
