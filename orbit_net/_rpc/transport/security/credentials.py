@@ -227,7 +227,7 @@ class Credentials:
         self._variants: dict[object, tuple[ssl.SSLContext, ssl.SSLContext]] = {}
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
-        self._watched = anyio.Lock()
+        self._watched: anyio.Lock | None = None
         self._seen: Seen = BoundedDict(16)  # a provider may name ever new files
         self._pending: Callable[[], ssl.SSLContext] | None = None
         """The rest of the first load, which is too slow for the event loop."""
@@ -307,6 +307,8 @@ class Credentials:
         """
         interval = self.config.poll_interval
         if interval and (self.config.files or self.config.provider is not None):
+            if self._watched is None:  # not in the constructor, whose caller may run another event loop
+                self._watched = anyio.Lock()
             async with self._watched:
                 while True:
                     await anyio.sleep(interval)
