@@ -149,7 +149,7 @@ class _Exchange(Exchange):
         self.callbacks: deque[Callable[[], object]] = deque()
         self.thread, self._native = channel._open()
         if self.method._cardinality.client_streaming:
-            self.requests = RequestThread(self.thread, self._serialized(request))
+            self.requests = RequestThread(self.thread, self._serialized(request), is_immutable=True)
         else:
             self.request = self.method._serialize(request)
             if self.request is None:

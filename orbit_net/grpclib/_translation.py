@@ -86,6 +86,9 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
     initial_metadata: Any = property(lambda self: self._native.initial_metadata)
     trailing_metadata: Any = property(lambda self: self._native.trailing_metadata)
     peer: Any = property(lambda self: self._native.peer)
+    batch_writes: Any = property(
+        lambda self: self._native.batch_writes, lambda self, value: setattr(self._native, "batch_writes", value)
+    )
     _send_request_done: Any = property(lambda self: self._native._requested)
     _end_done: Any = property(lambda self: self._native._call.replay.ended)
 

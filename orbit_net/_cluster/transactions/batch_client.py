@@ -132,6 +132,7 @@ class Exchange:
         failure: OrbitError = ConnectionLost("the transaction exchange stream ended")
         try:
             async with stub.exchange() as stream:
+                stream.batch_writes = True
                 await stream.send_message(ExchangeRequestsProto(sender_node_id=self._sender))
                 if await stream.recv_message() is None:
                     raise ConnectionLost("the stream for batched transaction messages ended during its handshake")

@@ -84,6 +84,7 @@ class ExchangeService(TransactionExchangeBase):
     async def exchange(self, stream: ServerStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
         """Process one node's requests until it ends the stream or the server drains, then send the last responses."""
         stream.limit_messages(_MAX_FRAME_BYTES)
+        stream.batch_writes = True
         failure: BaseException | None = None
         async with anyio.create_task_group() as tasks:
             session = _Session(self._calls, tasks)

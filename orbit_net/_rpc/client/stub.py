@@ -90,6 +90,15 @@ class CallInfo:
         """Counts of this call's extra (hedged) attempts; None if the call has no hedging policy."""
         return self._call.hedging
 
+    @property
+    def batch_writes(self) -> bool:
+        """Whether streamed requests share writes; see :attr:`orbit_net.client.ClientStream.batch_writes`. Settable."""
+        return self._call.batch_writes
+
+    @batch_writes.setter
+    def batch_writes(self, value: bool) -> None:
+        self._call.batch_writes = value
+
     def cancel(self) -> None:
         """Cancel the call if it is still open. The server is notified, and pending operations raise CANCELLED."""
         self._call.close()

@@ -111,6 +111,7 @@ class Stub:
         check_requests(requests, request_type, (Iterable,))
         thread, _ = self.channel.at_home()
         queue = RequestQueue[Request](thread)
+        queue.is_immutable = type(requests) in (list, tuple)  # no code of the caller runs until the call has ended
 
         async def run_call() -> tuple[AsyncStream[Request, Reply], Reply]:
             try:

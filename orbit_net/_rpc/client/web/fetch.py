@@ -111,6 +111,9 @@ class _Exchange:
     def write(self, data: bytes, *, end: bool) -> bool:
         raise AssertionError("a streamed request is rejected before it starts")
 
+    def write_now(self, size: int) -> bool:
+        return True
+
     async def room(self) -> None:
         pass
 

@@ -221,7 +221,7 @@ class _Socket:
         self._is_broken = False
         self._transport = transport
         self._raw: object = None if transport is None else transport.extra(SocketAttribute.raw_socket, None)
-        self._send_now: Callable[[Sequence[bytes]], bool] | None = None
+        self._send_now: Callable[[Sequence[bytes]], bool] | None = getattr(transport, "send_now", None)
         self._out: list[bytes] = []
         self._wake_writer = Signal()
         self._scope = anyio.CancelScope()
@@ -447,6 +447,10 @@ class _Exchange:
             self._socket.send((b"%x\r\n%s\r\n" % (len(data), data) if data else b"") + (b"0\r\n\r\n" if end else b""))
         # A sender also pauses after each burst, or a fast server would let it starve the event loop.
         self._burst += len(data)
+        return self.write_now(len(data))
+
+    def write_now(self, size: int) -> bool:
+        """Return whether more may be written: :meth:`write` has already tried the socket."""
         return self._burst < HIGH_WATER and self.queued < HIGH_WATER
 
     async def room(self) -> None:

@@ -136,6 +136,9 @@ class _Exchange:
         raw.connection.wake_writer()
         return has_room
 
+    def write_now(self, size: int) -> bool:
+        return self._raw._write_now(size)  # noqa: SLF001 - not public
+
     async def room(self) -> None:
         await self._raw.room()
 
