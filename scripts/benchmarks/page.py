@@ -341,8 +341,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     "raw": (
         "Calls and streams without a codec",
         """The server echoes raw bytes: 100 bytes per message, except in the column *3 MB*. For streams, the CPU
-        time is per message and not per call. pygrpc-native is a server written in Rust, which orbit_net's client
-        calls.""",
+        time is per message and not per call. With *batch_writes*, both sides of a stream
+        [share writes](../grpc/streams.md#when-a-message-is-sent). pygrpc-native is a server written in Rust, which
+        orbit_net's client calls.""",
         {
             "one at a time": _relative("one-by-one"),
             "64 in flight": _relative("unary"),

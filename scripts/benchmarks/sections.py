@@ -135,6 +135,7 @@ SECTIONS = {
         [
             Peer("grpcio", "grpcio_"),
             *_loops("orbit_net", "orbit"),
+            Peer("orbit_net, batch_writes", "orbit_batched"),
             *_loops("adapter", "grpcio_", adapter=True),
             Peer("grpclib", "grpclib_"),
             Peer("grpclib after install()", "grpclib_installed"),

@@ -57,14 +57,15 @@ async def serve(service: type[Echo] = Echo, **options: Any) -> AsyncGenerator[st
 
 
 @asynccontextmanager
-async def connect(address: str, **options: Any) -> AsyncGenerator[Connection, None]:
+async def connect(address: str, *, batch_writes: bool = False, **options: Any) -> AsyncGenerator[Connection, None]:
     async with Channel(address, codec=Raw(), **options) as channel:
         stub = EchoStub(channel)
-        yield Connection(stub.unary, partial(_stream, stub))
+        yield Connection(stub.unary, partial(_stream, stub, batch_writes=batch_writes))
 
 
 @asynccontextmanager
-async def _stream(stub: EchoStub) -> AsyncGenerator[Duplex, None]:
+async def _stream(stub: EchoStub, *, batch_writes: bool = False) -> AsyncGenerator[Duplex, None]:
     async with stub.stream() as call:
+        call.batch_writes = batch_writes
         await call.send_request()  # a pipelined workload may read before it has sent
         yield Duplex(call.send_message, call.end, call.recv_message, call)

@@ -84,6 +84,7 @@ class _Client:
     @asynccontextmanager
     async def stream(self) -> AsyncGenerator[Duplex, None]:
         call = self.connections.open_stream()
+        call.batch_writes = True
         yield Duplex(call.send_message, call.end, call.recv_message, call)
         call.close()
 
