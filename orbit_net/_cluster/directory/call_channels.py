@@ -20,12 +20,13 @@ _CLOSE_GRACE = 0.2
 class CallChannels(Openable):
     """Channels for unary calls, one per address, created by ``factory`` on first use.
 
-    ``async with`` closes them on exit, and meanwhile reloads the factory's certificates.
+    ``async with`` closes them on exit, and meanwhile reloads the factory's certificates. With ``tasks``, they run
+    there instead, and need no ``async with``.
     """
 
-    def __init__(self, factory: ChannelFactory) -> None:
+    def __init__(self, factory: ChannelFactory, tasks: TaskOwner | None = None) -> None:
         self._factory = factory
-        self._tasks = TaskOwner("a set of channels")
+        self._tasks = TaskOwner("a set of channels") if tasks is None else tasks
         self._channels: dict[str, tuple[Channel, anyio.CancelScope]] = {}
 
     async def open(self) -> Self:
@@ -41,8 +42,7 @@ class CallChannels(Openable):
     async def _finish(self) -> None:
         # Close all before waiting for any, so that they share the grace period.
         transports = [channel.transport for channel, _ in self._channels.values()]
-        for address in list(self._channels):
-            self.drop(address)
+        self.drop_all()
         with anyio.move_on_after(_CLOSE_GRACE):
             for transport in transports:
                 await transport.wait_idle()
@@ -68,6 +68,11 @@ class CallChannels(Openable):
             channel, scope = found
             channel.close()
             scope.cancel()
+
+    def drop_all(self) -> None:
+        """Close all channels. Does not wait."""
+        for address in list(self._channels):
+            self.drop(address)
 
     def __len__(self) -> int:
         return len(self._channels)

@@ -28,7 +28,7 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
-from orbit_net._cluster.transactions.lookups import TimedLookup
+from orbit_net._cluster.transactions.lookups import AfterLookup, TimedLookup
 from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.transaction_id import as_text, reference_of
 from orbit_net._cluster.transactions.transport import coordinator_of, is_by_hand
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 Value = TypeVar("Value")
 
 
-_TIMEOUT: Final = 5.0
+_TIMEOUT: Final = AfterLookup(5.0)
 """Seconds to wait for a coordinator's response to a status query."""
 _CONCURRENT_CHECKS: Final = 64
 """Maximum concurrent queries to one coordinator. An unauthenticated peer can name it in any number of messages."""

@@ -13,7 +13,7 @@ from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import Prepare
-from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
+from orbit_net._cluster.transactions.grpc_transport import own_kind
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net._rpc.deadline import detached
 from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused
@@ -77,9 +77,8 @@ class Dispatcher:
 
     def extend(self, decision: TransactionMessage) -> None:
         """Double the timeout of a decision that has timed out."""
-        limit = _REQUEST_TIMEOUT
-        if isinstance(self._sender, GrpcTransactionMessageSender):
-            limit = self._sender.pool.config.request_timeout
+        sender = own_kind(self._sender)
+        limit = _REQUEST_TIMEOUT if sender is None else sender.pool.config.request_timeout
         self._extended[decision.transaction_id] = max(self._longest, min(2 * self._timeout(decision), limit))
 
     def _timeout(self, message: TransactionMessage) -> float:
@@ -116,10 +115,9 @@ class Dispatcher:
     def describe(self, transaction_id: TransactionId, actors: Sequence[AddressableReference]) -> str:
         """Name the actors whose votes are missing. Several on one node vote in one response, so name that node."""
         by_node: dict[NodeId | None, list[AddressableReference]] = {}
+        sender = own_kind(self._sender)
         for actor in actors:
-            node = None
-            if isinstance(self._sender, GrpcTransactionMessageSender):
-                node = self._sender._node_of(transaction_id, actor)  # noqa: SLF001 - not public
+            node = None if sender is None else sender._node_of(transaction_id, actor)  # noqa: SLF001 - not public
             by_node.setdefault(node, []).append(actor)
         parts = []
         for node, group in by_node.items():

@@ -6,7 +6,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
 import anyio
 import anyio.lowlevel
@@ -20,15 +20,16 @@ from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument, timeout_of
+from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.directory.lookup import check_resolver
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
-from orbit_net._cluster.transactions.lookups import TimedLookup
+from orbit_net._cluster.transactions.lookups import AfterLookup, TimedLookup
 from orbit_net._cluster.transactions.manual import ManualTransactions
 from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
-from orbit_net._cluster.transactions.transaction_id import NIL_UUID, name_of
+from orbit_net._cluster.transactions.transaction_id import name_of
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
     BroadcastResult,
@@ -105,6 +106,12 @@ class _NodePool(ConnectionPool):
         return noticing_silence(super()._channel_settings(), PeerKind.NODE)
 
 
+def own_kind(sender: object) -> GrpcTransactionMessageSender | None:
+    """Return a sender if it has the private parts of ours. A mock passes ``isinstance`` without them."""
+    is_ours = issubclass(type(sender), GrpcTransactionMessageSender)
+    return cast("GrpcTransactionMessageSender", sender) if is_ours else None
+
+
 @set_module("orbit_net.transactions")
 class GrpcTransactionMessageSender(Openable):
     """Sends transaction messages to actors over gRPC, through a connection pool.
@@ -173,6 +180,7 @@ class GrpcTransactionMessageSender(Openable):
         )
         self._unreached = KeyedLogRateLimiter()
         self._missed = KeyedLogRateLimiter()
+        self._beside_pool: CallChannels | None = None
 
     async def open(self) -> Self:
         """Open the sender of transaction messages, and its connection pool unless the caller supplied one."""
@@ -186,6 +194,8 @@ class GrpcTransactionMessageSender(Openable):
     async def aclose(self) -> None:
         """Cancel the transaction messages in flight, and close the connection pool unless the caller supplied it."""
         self._check_loop("a transaction sender")
+        if self._beside_pool is not None:
+            self._beside_pool.drop_all()
         try:
             await self._tasks.close()
         finally:
@@ -237,6 +247,9 @@ class GrpcTransactionMessageSender(Openable):
         # Coordinators are addressed by node; they are not in the actor directory.
         if node is None:
             node, address = await self._lookup.locate(actor, limit.deadline)
+        elif isinstance(timeout, AfterLookup):
+            address = await self._lookup.address_of(node, now + _LOOKUP_TIMEOUT)
+            limit.deadline = anyio.current_time() + timeout
         else:
             address = await self._lookup.address_of(node, limit.deadline)
         # The pool's checkpoint keeps a caller that is already cancelled from sending.
@@ -319,9 +332,29 @@ class GrpcTransactionMessageSender(Openable):
             else:
                 await self._to_nodes({node: wanted}, message, limit, found, policy)
         result = BroadcastResult(found)
-        if not isinstance(message, QueryStatus) or message.transaction_id.id != NIL_UUID:  # see key_forms
-            self._log_broadcast(type(message).__name__, frozenset(nodes), result)
+        self._log_broadcast(type(message).__name__, frozenset(nodes), result)
         return result
+
+    async def _query_beside_pool(
+        self, node: NodeId, targets: list[AddressableReference], query: QueryStatus, timeout: float
+    ) -> list[Delivery] | None:
+        """Send a query once, to a node that the program may not use. Raises :class:`OrbitError`.
+
+        In the pool, its failure would leave an open breaker or a backoff to the program's own messages.
+        """
+        if self._beside_pool is None:
+            self._beside_pool = CallChannels(self.pool._channels, self._tasks)  # noqa: SLF001 - not public
+        limit = _TimeLimit(timeout, timeout, anyio.current_time())
+        address = await self._lookup.address_of(node, limit.deadline)
+        stub = TransactionServiceStub(self._beside_pool.get(address))
+        request = self._broadcast_request(targets, query, limit)
+        try:
+            response = await stub.broadcast_transaction_message(request, timeout=limit.remaining(), retry=False)
+        except RpcError as error:
+            if error.status is Status.UNAVAILABLE:
+                self._beside_pool.drop(address)  # the next query connects without a backoff
+            raise
+        return deliveries_of(response, targets, query)
 
     def begin_broadcast(
         self,
@@ -445,14 +478,7 @@ class GrpcTransactionMessageSender(Openable):
         try:
             address = await self._lookup.address_of(node, limit.deadline)
             stub = TransactionServiceStub(await self.pool.get_connection(address))
-            request = BroadcastMessageRequest(
-                sender_node_id=str(self.node_id),
-                targets=[Target(*name_of(target)) for target in targets],
-                message=TransactionMessageConverter.to_proto(message),
-                timeout_ms=limit.milliseconds,
-                inline_reply=True,
-                accepts_agreed=True,
-            )
+            request = self._broadcast_request(targets, message, limit)
             call = stub.broadcast_transaction_message(request, timeout=limit.remaining(), retry=policy or False)
             identity = message.transaction_id
             response = await self._response(call, request, None if identity.log_id else identity)
@@ -466,6 +492,18 @@ class GrpcTransactionMessageSender(Openable):
             await self._one_by_one(node, targets, message, limit, found)
         else:
             found.update(zip(targets, deliveries, strict=True))
+
+    def _broadcast_request(
+        self, targets: list[AddressableReference], message: TransactionMessage, limit: _TimeLimit
+    ) -> BroadcastMessageRequest:
+        return BroadcastMessageRequest(
+            sender_node_id=str(self.node_id),
+            targets=[Target(*name_of(target)) for target in targets],
+            message=TransactionMessageConverter.to_proto(message),
+            timeout_ms=limit.milliseconds,
+            inline_reply=True,
+            accepts_agreed=True,
+        )
 
     async def _call_node(
         self,

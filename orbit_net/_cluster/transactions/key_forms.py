@@ -10,6 +10,7 @@ first uses, at least one therefore sees the other.
 
 The question is a status query for the nil UUID. Earlier releases reject it like that for any unknown transaction. A
 node that does not answer counts as not having the participant, so that its outage fails no transactions of other nodes.
+For the same reason the query bypasses the sender's pool.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -24,9 +26,12 @@ import anyio
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._cluster.model.key import forms_of
 from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionVote
+from orbit_net._cluster.transactions.grpc_transport import MOST_TARGETS, own_kind
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
 from orbit_net._rpc.deadline import detached
+from orbit_net.errors import RpcError
 from orbit_net.model import AddressableReference, NodeId
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -53,10 +58,12 @@ class KeyForms:
 
     def __init__(self, node_id: NodeId, sender: TransactionMessageSender | None, tasks: TaskOwner) -> None:
         self._node_id = node_id
-        self._sender = sender
+        self._sender = own_kind(sender)
         self._tasks = tasks
         self._checking: Counter[AddressableReference] = Counter()
         self._batches: dict[NodeId, _Batch] = {}
+        self._hung_until: dict[NodeId, float] = {}
+        """For a node whose last query has timed out, the time until which votes do not wait for it."""
 
     def other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
         """Return the other nodes that the directory names for forms of an actor's key, each with such a form."""
@@ -98,8 +105,9 @@ class KeyForms:
         """Return a no vote if one of ``homes`` has the actor, or None."""
         batches = {node: self._enqueue(node, actor) for node in homes}
         with anyio.move_on_after(min(_TIMEOUT, vote_timeout / 2)):
-            for batch in batches.values():
-                await batch.done.wait()
+            for node, batch in batches.items():
+                if anyio.current_time() >= self._hung_until.get(node, -inf):
+                    await batch.done.wait()
         for node, batch in batches.items():
             state = batch.states[actor]
             if state in (StateKind.COMMITTED, StateKind.PREPARED):
@@ -114,23 +122,30 @@ class KeyForms:
         batch = self._batches.get(node)
         if batch is None:
             batch = self._batches[node] = _Batch()
-            self._tasks.start_soon(self._ask, node)
+            self._tasks.start_soon(self._ask, node, batch)
         batch.states[actor] = None
+        if len(batch.states) == MOST_TARGETS:
+            del self._batches[node]
         return batch
 
-    async def _ask(self, node: NodeId) -> None:
+    async def _ask(self, node: NodeId, batch: _Batch) -> None:
         """Send one request for the actors that were enqueued before this task started."""
         assert self._sender is not None
-        batch = self._batches.pop(node)
+        if self._batches.get(node) is batch:
+            del self._batches[node]
         query = QueryStatus(TransactionId(NIL_UUID, self._node_id, 0))
+        actors = list(batch.states)
         try:
             with detached():  # the request serves other calls too
-                result = await self._sender.broadcast_message(list(batch.states), query, node=node, timeout=_TIMEOUT)
-            for actor, delivery in result.deliveries.items():
+                deliveries = await self._sender._query_beside_pool(node, actors, query, _TIMEOUT)  # noqa: SLF001
+            self._hung_until.pop(node, None)
+            for actor, delivery in zip(actors, deliveries or (), strict=False):  # Orbit-RS gives none
                 if isinstance(delivery.reply, StatusResponse):
                     batch.states[actor] = delivery.reply.state.kind
-        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
+        except BaseException as error:  # noqa: BLE001 - a user's interceptor may raise anything
             reraise_fatal(error)
+            if isinstance(error, RpcError) and error.status is Status.DEADLINE_EXCEEDED:
+                self._hung_until[node] = anyio.current_time() + _TIMEOUT
         finally:
             batch.done.set()
 

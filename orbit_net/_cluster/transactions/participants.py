@@ -17,6 +17,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import configuration, instance
 from orbit_net._cluster.feature_settings import ParticipantConfig
 from orbit_net._cluster.transactions.behaviour import check_behaviour
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -35,6 +36,7 @@ from orbit_net._cluster.transactions.disk import DiskLog
 from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.key_forms import KeyForms
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
+from orbit_net._cluster.transactions.lookups import AfterLookup
 from orbit_net._cluster.transactions.manual import UNDECIDED
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text
 from orbit_net._cluster.transactions.transport import coordinator_of
@@ -182,7 +184,7 @@ def _emit_unrequested(core: ParticipantCore, message: TransactionMessage) -> Non
         emit_response(core, message)
 
 
-_TIMEOUT = 5.0
+_TIMEOUT = AfterLookup(5.0)
 """Timeout of one query or acknowledgement, in seconds. It is repeated later."""
 _MAX_IN_FLIGHT = 1_000
 """Maximum messages in flight to coordinators. A dropped one is repeated later."""
@@ -547,12 +549,14 @@ class DurableParticipants(Openable):
             self._warn_of_doubt(message.transaction_id, reply)
 
     def _on_status(self, reply: StatusResponse) -> None:
-        self._driver.do(self._release(self._core.on_status, reply.transaction_id, reply.state, anyio.current_time()))
+        # A program's own sender may pass on what the coordinator tells applications.
+        state = PRESUMED_ABORTED if reply.state == FORGOTTEN else reply.state
+        self._driver.do(self._release(self._core.on_status, reply.transaction_id, state, anyio.current_time()))
 
     def _warn_of_doubt(self, identity: TransactionId, reply: TransactionMessage | None) -> None:
         """Log a warning with a remedy, once, for a transaction that is unlikely to resolve by itself."""
         state = reply.state if isinstance(reply, StatusResponse) else None
-        lost = state is not None and state.kind is StateKind.UNKNOWN
+        lost = state is not None and state.kind is StateKind.UNKNOWN and state != FORGOTTEN
         if identity in self._warned or state == UNDECIDED or not (lost or self._core.is_left_alone(identity)):
             return
         self._warned = {identity, *self._warned.intersection(self._core.doubtful)}

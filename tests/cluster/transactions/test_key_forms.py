@@ -2,7 +2,7 @@
 
 import logging
 from contextlib import asynccontextmanager
-from itertools import count, permutations
+from itertools import count, islice, permutations
 
 import anyio
 import pytest
@@ -80,14 +80,18 @@ async def test_only_one_of_two_concurrent_first_uses_commits():
     assert len(paid) == 1
 
 
-async def test_program_with_one_form_needs_few_requests_and_only_for_first_uses(caplog):
+async def test_program_with_one_form_needs_few_requests_and_only_for_first_uses(caplog, monkeypatch):
+    queries, query = [], orbit.GrpcTransactionMessageSender._query_beside_pool
+    monkeypatch.setattr(
+        orbit.GrpcTransactionMessageSender, "_query_beside_pool", lambda *given: queries.append(1) or query(*given)
+    )
     changes = {account(orbit.Int64Key(number)): -1 for number in range(60)}
     async with cluster() as world:
         totals = []
         for _ in range(2):
             await run_transaction(world.nodes["app"], changes)
-            totals.append((await world.nodes["b"].sender.get_stats()).total_requests)
-        assert totals[0] == totals[1] <= 6
+            totals.append(len(queries))
+        assert 0 < totals[0] == totals[1] <= 12
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
@@ -101,6 +105,32 @@ async def test_first_use_does_not_need_the_node_of_another_form(outage):
             world.network.down.clear()
         await run_transaction(world.nodes["app"], {reference: -1}, timeout=0.5)
         assert world.nodes["b"].state(reference) == 99
+
+
+def accounts_of_b_with_another_form_on_c():
+    numbers = (number for number in count() if home(account(text_key(number))) == "c")
+    return (one for number in numbers if home(one := account(orbit.Int64Key(number))) == "b")
+
+
+async def test_checks_against_a_stopped_node_leave_no_open_breaker_and_no_backoff(caplog):
+    async with cluster() as world:
+        await world.stop("c")
+        for reference in islice(accounts_of_b_with_another_form_on_c(), 20):
+            await run_transaction(world.nodes["b"], {reference: -1})
+        await world.start("c", resolver=DIRECTORY, actor_type="Account")
+        on_c = next(one for number in count() if home(one := account(orbit.StringKey(f"k{number}"))) == "c")
+        await run_transaction(world.nodes["b"], {on_c: -1}, timeout=0.05)
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+async def test_hung_node_delays_only_the_first_of_a_series_of_first_uses():
+    async with cluster() as world:
+        await world.stop("c")
+        world.network.serve("c:1", lambda stream: anyio.sleep_forever())
+        world.network.down.clear()
+        with anyio.fail_after(2.5):
+            for reference in islice(accounts_of_b_with_another_form_on_c(), 10):
+                await run_transaction(world.nodes["b"], {reference: -1})
 
 
 async def test_placement_function_may_support_only_one_form(caplog):

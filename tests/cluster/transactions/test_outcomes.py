@@ -1,6 +1,7 @@
 """What an application hears of a transaction's outcome later, also after a restart of its coordinator."""
 
 import logging
+from unittest.mock import create_autospec
 
 import anyio
 import pytest
@@ -11,13 +12,27 @@ from orbit_net._cluster.transactions.core.records import Decided, Finished
 from orbit_net.errors import ConfigurationError, StorageError, TransactionInDoubt
 from orbit_net.transactions import (
     DiskLog,
+    DurableParticipants,
     MemoryLog,
+    QueryStatus,
     StateKind,
+    StatusResponse,
     StoredDecisions,
     TransactionCoordinator,
     TransactionNode,
 )
-from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Account, Ledger, Resolver, run_transaction, running
+from support.by_hand import (
+    APP,
+    CHECKING,
+    LEDGER,
+    SAVINGS,
+    Account,
+    Ledger,
+    Resolver,
+    prepare_of,
+    run_transaction,
+    running,
+)
 
 pytestmark = pytest.mark.anyio
 
@@ -191,3 +206,34 @@ async def test_log_with_unfinished_commits_of_another_node_is_rejected(tmp_path)
         await node_in(tmp_path, "c").open()
     async with node_in(tmp_path, "app") as node:
         assert node.coordinator.under_way == 1
+
+
+@pytest.mark.usefixtures("few_retained", "virtual_time")
+async def test_participant_presumes_an_abort_if_an_own_sender_passes_on_the_answer_for_applications():
+    async def send_message(target, message, **_):
+        if isinstance(message, QueryStatus):
+            return StatusResponse(message.transaction_id, coordinator.FORGOTTEN)
+        return None
+
+    sender = create_autospec(orbit.GrpcTransactionMessageSender, instance=True)
+    sender.send_message = send_message
+    prepare = prepare_of({CHECKING: -1})
+    async with DurableParticipants(orbit.NodeId("b"), sender) as participants:
+        participants.register(CHECKING.addressable_type, Account())
+        await participants.prepare(CHECKING, prepare.transaction_id, prepare.operations)
+        assert participants.in_doubt == 1
+        await anyio.sleep(60)
+        assert participants.in_doubt == 0
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_participant_in_doubt_reaches_its_coordinator_through_a_slow_resolver():
+    slow = Resolver()
+    async with running("app") as world:
+        participants = (await world.start("b", resolver=slow)).participants
+        identity = await world.nodes["app"].coordinator.begin_transaction()
+        slow.before = lambda subject: anyio.sleep(8)
+        await participants.prepare(CHECKING, identity, prepare_of({CHECKING: -1}).operations)
+        await world.restart("app")
+        await anyio.sleep(120)
+        assert participants.in_doubt == 0
