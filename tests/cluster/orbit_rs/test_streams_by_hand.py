@@ -279,14 +279,14 @@ async def test_overdue_job_gets_one_error_but_finishes_and_keeps_its_slot():
     assert jobs.finished == [1, 2]
 
 
-async def test_hung_job_with_a_timeout_does_not_hang_a_half_closed_stream():
-    async with serving(Jobs().invoke, max_in_flight=1) as (stub, _), stub.open_stream() as stream:
-        await stream.send_message(job(1, "run", 1e6, 1, timeout_ms=1_000))
-        await anyio.sleep(0.5)
-        await stream.end()
-        with anyio.fail_after(1):
-            outcomes, status = await read_all(stream)
-    assert ("timed out" in outcomes[1], status) == (True, Status.OK)
+async def test_half_closed_stream_lets_an_overdue_job_finish():
+    jobs = Jobs()
+    async with serving(jobs.invoke, max_in_flight=1) as (stub, _), stub.open_stream() as stream:
+        await stream.send_message(job(1, "run", 5, 1, timeout_ms=1_000), end=True)
+        with anyio.fail_after(1.1):
+            assert "timed out" in outcome_of(await anext(stream))
+        assert await read_all(stream) == ({}, Status.OK)
+    assert jobs.finished == [1]
 
 
 async def test_drain_lets_an_overdue_job_finish():
