@@ -403,8 +403,12 @@ class RaftConsensus(Openable):
         Raises :class:`OutcomeUnknown` after ``timeout`` seconds, and :class:`RaftError` when this node has stopped.
         """
         driver = self._running()
+
+        def is_settled() -> bool:
+            return self.get_leader() is not None and not (driver.is_new_leader and position(self).can_commit)
+
         try:
-            await self._until(lambda: self.get_leader() is not None and not driver.is_new_leader, timeout)
+            await self._until(is_settled, timeout)
         except OutcomeUnknown as error:
             if self.get_leader() is None:
                 raise OutcomeUnknown(f"{error} to elect a leader: {self._election_remedy()}") from error.__cause__

@@ -208,8 +208,9 @@ class EventNotifier:
             await pending
         except BaseException as error:  # noqa: BLE001 - a handler may raise anything
             reraise_fatal(error)
-            # A handler that waits for the next leader finds that the node has stopped.
-            level = logging.DEBUG if self._is_closing and isinstance(error, RaftError) else logging.ERROR
+            # It may find that the node has stopped, or that the program has closed the stream of its events.
+            is_over = isinstance(error, RaftError | anyio.ClosedResourceError | anyio.BrokenResourceError)
+            level = logging.DEBUG if self._is_closing and is_over else logging.ERROR
             _log.log(level, "Raft event handler %r failed", handler, exc_info=True)
         self._callback = None
         self._changed.set()

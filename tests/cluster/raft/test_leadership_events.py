@@ -288,3 +288,31 @@ async def test_learner_names_a_leader_only_while_it_is_in_contact():
         await eventually(lambda: learner.get_leader() is None)
         cluster.isolated = set()
         assert await learner.wait_leader() == A
+
+
+@virtual
+async def test_closed_stream_of_events_is_no_error_when_the_node_closes(caplog):
+    send, receive = anyio.create_memory_object_stream(1)
+
+    class Forwarding(RaftEventHandler):
+        async def on_leader_lost(self, leader, term):
+            await send.send(leader)
+
+    async with memory_cluster(()) as cluster:
+        with send, receive:
+            await lead_alone(cluster, Forwarding())
+    assert not warnings_of(caplog)
+
+
+@virtual
+async def test_transport_without_addresses_hears_of_a_new_member():
+    heard = []
+
+    class Learning(MessageTransport):
+        def update_node_address(self, node_id, address):
+            heard.append((node_id, address))
+
+    async with memory_cluster((A,), transport=Learning) as cluster:
+        await cluster.start(B, [])
+        await cluster.nodes[A].add_node(B, "")
+    assert (B, "") in heard
