@@ -11,6 +11,7 @@ from orbit_net import health
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._rpc.server.small_requests import with_small_requests
 from orbit_net.grpclib._forwarding import other_names
+from orbit_net.grpclib.health.check import ServiceStatus
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 
@@ -67,10 +68,12 @@ class Health(GrpcHealthService):
     def _refresh(self) -> None:
         for name, checks in self._checks.items():
             self._known.set(name, _status_of(checks))
+        self._known.wake()  # a shared status may have changed alone
 
     def _shared_status(self, service: str) -> ServingStatus | None:
-        # The checks run only for this service's own clients, so they may never have a result.
-        status = self._known.get(service)
+        # Other checks run only for this service's own clients, so their results may be missing or outdated.
+        statuses = [check for check in self._checks.get(service, ()) if isinstance(check, ServiceStatus)]
+        status = _status_of(statuses) if statuses else None
         return None if status is ServingStatus.UNKNOWN else status
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:

@@ -4,7 +4,7 @@ import pytest
 
 from orbit_net._tools.cli.node.application import _server_of
 from orbit_net.client import Channel
-from orbit_net.grpclib.health.check import ServiceStatus
+from orbit_net.grpclib.health.check import ServiceCheck, ServiceStatus
 from orbit_net.grpclib.health.service import OVERALL as ALL_CHECKS
 from orbit_net.grpclib.health.service import Health
 from orbit_net.health import OVERALL, GrpcHealthService, HealthRegistry, OrbitHealthService, ServingStatus
@@ -92,6 +92,27 @@ async def test_grpclib_check_counts_for_orbit_once_it_has_a_result():
         assert await statuses(channel) == (SERVING, ServingStatus.UNKNOWN)
         database.set(False)
         assert await statuses(channel) == (NOT_SERVING, NOT_SERVING)
+
+
+async def test_result_of_a_check_that_orbits_clients_cannot_refresh_does_not_count():
+    async def database():
+        return False
+
+    async with ChannelFor([OrbitHealthService(), Health({ALL_CHECKS: [ServiceCheck(database)]})]) as channel:
+        for _ in range(2):
+            assert await statuses(channel) == (SERVING, NOT_SERVING)
+
+
+async def test_subclass_without_a_registry_leaves_the_other_service_alone():
+    class Own(OrbitHealthService):
+        def __init__(self):
+            pass
+
+        async def check(self, request):
+            return shared.HealthCheckResponse(status=NOT_SERVING)
+
+    async with ChannelFor([Own(), GrpcHealthService(HealthRegistry())]) as channel:
+        assert await statuses(channel) == (NOT_SERVING, SERVING)
 
 
 async def test_health_service_that_the_serve_command_adds_follows_orbits():
