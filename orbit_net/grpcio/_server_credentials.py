@@ -15,6 +15,7 @@ from anyio.streams.tls import TLSAttribute
 from orbit_net._rpc.transport.security.credentials import Credentials, build_context
 from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.tls import TlsConfig, TlsMaterial
+from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net._rpc.transport.sockets.socket import peer_of
 from orbit_net.errors import ConnectError
 from orbit_net.grpcio._common import unsupported
@@ -234,7 +235,7 @@ def peer_uri(call: ServerStream[Any, Any]) -> str:
 def auth_context(call: ServerStream[Any, Any]) -> dict[str, list[bytes]]:
     """Return the security properties of a call's connection, by grpcio's names."""
     transport = call._call_state.stream.connection.attributes
-    session = transport.extra(TLSAttribute.ssl_object, None)
+    session = attribute_of(transport, TLSAttribute.ssl_object)
     if session is None:
         local = transport in _local_connections
         level = "TSI_PRIVACY_AND_INTEGRITY" if local and not isinstance(call.peer.address, tuple) else None

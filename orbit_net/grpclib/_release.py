@@ -26,6 +26,7 @@ from anyio.abc import SocketAttribute
 
 from orbit_net._base.aio.backend import current_backend, running_loop
 from orbit_net._rpc.transport.connection import Connection
+from orbit_net._rpc.transport.sockets.loss import attribute_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -116,7 +117,7 @@ class Closer:
 
     def _close_socket(self, connection: Connection) -> None:
         loop = self._asyncio
-        raw: Any = connection.attributes.extra(SocketAttribute.raw_socket, None)
+        raw: Any = attribute_of(connection.attributes, SocketAttribute.raw_socket)
         if raw is None:
             return
         if not loop.is_running():

@@ -168,6 +168,11 @@ def running_loop() -> Any:
     return getattr(token, "native_token", token)
 
 
+def may_drop_watchers(loop: Any) -> bool:
+    """Return whether ``loop`` may stop watching a socket that has failed, as uvloop does. asyncio and trio never do."""
+    return _is_asyncio(loop) and not isinstance(loop, asyncio_module().BaseEventLoop)
+
+
 def has_custom_resolver() -> bool:
     """Return whether the running event loop resolves names itself, and not in the threads of the application's jobs."""
     loop = running_loop()

@@ -29,6 +29,7 @@ from orbit_net._rpc.client.web.stream import WebTemplate
 from orbit_net._rpc.transport.security.tls import TlsConfig, tls_for
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target, refuse_user, split_scheme
 from orbit_net._rpc.transport.sockets.connector import connect
+from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT, PLAINTEXT_PROXIES, choose_proxy
 from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net._rpc.transport.sockets.socket import Peer
@@ -154,7 +155,7 @@ def _split(target: str) -> tuple[str, str]:
 
 
 def _is_http2(stream: ByteStream) -> bool:
-    return stream.extra(TLSAttribute.alpn_protocol, None) == "h2"
+    return attribute_of(stream, TLSAttribute.alpn_protocol) == "h2"
 
 
 async def _connect_http1(connector: Connector) -> ByteStream:

@@ -33,7 +33,7 @@ from orbit_net._rpc.http2.preface import is_tls
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._rpc.transport.freeze import Suspensions
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
-from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.loss import LOST, attribute_of, describe_loss
 from orbit_net._rpc.transport.sockets.socket import close_stream, peer_of
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net._rpc.web_format import HIGH_WATER, QUICK_CHUNKS, field_lines
@@ -220,8 +220,8 @@ class _Socket:
         self.queued = 0
         self._is_broken = False
         self._transport = transport
-        self._raw: object = None if transport is None else transport.extra(SocketAttribute.raw_socket, None)
         self._send_now: Callable[[Sequence[bytes]], bool] | None = getattr(transport, "send_now", None)
+        self._raw: object = None if transport is None else attribute_of(transport, SocketAttribute.raw_socket)
         self._out: list[bytes] = []
         self._wake_writer = Signal()
         self._scope = anyio.CancelScope()
@@ -246,7 +246,7 @@ class _Socket:
         if isinstance(transport, TlsStream):
             return "TLS ended without close_notify" if transport._truncated else None  # noqa: SLF001
         # Such a stream of anyio raises an error instead of reporting EOF without close_notify.
-        return None if transport.extra(TLSAttribute.standard_compatible, False) else "the connection was closed"
+        return None if attribute_of(transport, TLSAttribute.standard_compatible) else "the connection was closed"
 
     def close(self, failure: Failure | None = None) -> None:
         exchange, self.exchange = self.exchange, None
@@ -277,7 +277,7 @@ class _Socket:
                     if self.exchange is None:
                         self.pool.discard(self)
                         self.pool.add_idle(self)
-                self._raw = transport.extra(SocketAttribute.raw_socket, None)
+                self._raw = attribute_of(transport, SocketAttribute.raw_socket)
                 self._send_now = getattr(transport, "send_now", None)
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._write, transport)

@@ -14,6 +14,7 @@ from orbit_net._rpc.client.subchannel import queue_of
 from orbit_net._rpc.http2 import Counters
 from orbit_net._rpc.transport.connection import Connection
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress, parse_address
+from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.proto.grpc.channelz import v1
 
@@ -94,7 +95,7 @@ def socket_message(id_: int, connection: ClientConnection) -> v1.Socket:
     return v1.Socket(
         ref=socket_ref(id_, connection),
         data=_socket_data(connection),
-        local=_address(attributes.extra(SocketAttribute.local_address, None)),
+        local=_address(attribute_of(attributes, SocketAttribute.local_address)),
         remote=_address(connection.peer.address),
         security=_security(attributes),
     )
@@ -202,11 +203,11 @@ def _address(address: Any) -> v1.Address | None:
 
 
 def _security(attributes: Any) -> v1.Security | None:
-    cipher = attributes.extra(TLSAttribute.cipher, None)
+    cipher = attribute_of(attributes, TLSAttribute.cipher)
     if not cipher:
         return None
     name, version, _ = cipher
-    certificate = attributes.extra(TLSAttribute.peer_certificate_binary, None) or b""
+    certificate = attribute_of(attributes, TLSAttribute.peer_certificate_binary) or b""
     # OpenSSL has names of its own for the suites of TLS 1.2.
-    named = {"standard_name" if version == "TLSv1.3" else "other_name": name}
+    named: dict[str, Any] = {"standard_name" if version == "TLSv1.3" else "other_name": name}
     return v1.Security(tls=v1.SecurityTls(remote_certificate=certificate, **named))

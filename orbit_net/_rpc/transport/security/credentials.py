@@ -31,6 +31,7 @@ from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE, TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net._rpc.transport.security.x509 import contains_der, issuer_expiry, validity_of
+from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
@@ -600,5 +601,5 @@ def _is_for(stream: TlsStream, name: str) -> bool:
     """Whether the peer's certificate has the DNS name, or a wildcard for its first label (RFC 9525 §6.3)."""
     parent = name.lower().partition(".")[2]
     matching = {name.lower(), f"*.{parent}"} if "." in parent else {name.lower()}
-    details: Any = stream.extra(TLSAttribute.peer_certificate, None) or {}
+    details: Any = attribute_of(stream, TLSAttribute.peer_certificate) or {}
     return any(kind == "DNS" and value.lower() in matching for kind, value in details.get("subjectAltName", ()))

@@ -1,23 +1,51 @@
-"""Error messages for a lost connection that are the same on asyncio and trio."""
+"""Makes a lost connection look the same on asyncio, uvloop and trio: its error messages, and its attributes."""
 
 from __future__ import annotations
 
 import errno
 import os
 import ssl
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
+from anyio.abc import SocketAttribute
+
+from orbit_net._base.aio.backend import any_loop_runs, may_drop_watchers, running_loop
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+_Value = TypeVar("_Value")
 
 LOST: Final = (anyio.BrokenResourceError, anyio.ClosedResourceError, OSError, ssl.SSLError)
 """The exceptions that a byte stream raises when its connection is lost."""
 
 # Which of these occurs depends on whether a read or a write fails first.
 _RESET: Final = frozenset({errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED, errno.ESHUTDOWN, errno.ENOTCONN})
+
+
+def has_lost_socket(stream: anyio.TypedAttributeProvider) -> bool:
+    """Return whether this is a stream of anyio whose socket uvloop has taken away, because the connection was lost.
+
+    Reading any attribute of such a stream may fail, and ``send_eof`` raises RuntimeError.
+    """
+    if not (any_loop_runs() and may_drop_watchers(running_loop())):
+        return False
+    try:
+        raw = stream.extra(SocketAttribute.raw_socket, None)
+    except (AttributeError, ValueError):  # the socket is None, or its descriptor is -1
+        return True
+    return raw is not None and raw.fileno() < 0
+
+
+def attribute_of(stream: anyio.TypedAttributeProvider, attribute: _Value) -> _Value | None:
+    """Return an attribute of a byte stream, or None if it lacks that or has lost its socket."""
+    try:
+        return stream.extra(attribute, None)
+    except (AttributeError, ValueError):
+        if has_lost_socket(stream):
+            return None
+        raise
 
 
 def describe_loss(error: BaseException) -> str:

@@ -26,7 +26,7 @@ from orbit_net._rpc.transport.sockets.binding import (
     is_ipv6_wildcard,
 )
 from orbit_net._rpc.transport.sockets.certificate import Certificate
-from orbit_net._rpc.transport.sockets.loss import LOST
+from orbit_net._rpc.transport.sockets.loss import LOST, attribute_of, has_lost_socket
 from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
 from orbit_net._rpc.transport.sockets.unix_listener import listen_unix
 from orbit_net.errors import ConfigurationError, ConnectError
@@ -79,7 +79,7 @@ class Peer:
 
 def peer_of(stream: ByteStream) -> Peer:
     """Return the remote address and TLS certificate of a byte stream, as a :class:`Peer`."""
-    address = stream.extra(SocketAttribute.remote_address, None)
+    address = attribute_of(stream, SocketAttribute.remote_address)
     certificate = _certificate_of(stream)
     if isinstance(address, (tuple, list)):
         return Peer((str(address[0]), int(address[1])), certificate)
@@ -87,8 +87,8 @@ def peer_of(stream: ByteStream) -> Peer:
 
 
 def _certificate_of(stream: ByteStream) -> Certificate | None:
-    der = stream.extra(TLSAttribute.peer_certificate_binary, None)
-    details = stream.extra(TLSAttribute.peer_certificate, None) if der else None
+    der = attribute_of(stream, TLSAttribute.peer_certificate_binary)
+    details = attribute_of(stream, TLSAttribute.peer_certificate) if der else None
     return Certificate(der, details) if der and details else None
 
 
@@ -98,7 +98,7 @@ _PROBES: Final = 4
 
 def prepare(stream: ByteStream, *, tcp_keepalive: float | None) -> None:
     """Set TCP_NODELAY and TCP keepalive on a byte stream's socket, if it has one; see :func:`prepare_socket`."""
-    raw = stream.extra(SocketAttribute.raw_socket, None)
+    raw = attribute_of(stream, SocketAttribute.raw_socket)
     if raw is not None:
         prepare_socket(raw, tcp_keepalive=tcp_keepalive)
 
@@ -137,8 +137,13 @@ def tune(raw: _socket.socket, level: int, option: int, value: int) -> None:
 async def end_stream(stream: ByteStream) -> None:
     """Half-close a byte stream, if it supports that."""
     send_eof = getattr(stream, "send_eof", None)
-    if send_eof is not None:
+    if send_eof is None:
+        return
+    try:
         await send_eof()
+    except RuntimeError:
+        if not has_lost_socket(stream):
+            raise
 
 
 async def close_stream(stream: ByteStream, seconds: float) -> None:

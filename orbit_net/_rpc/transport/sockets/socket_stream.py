@@ -1,4 +1,9 @@
-"""A byte stream directly on a non-blocking socket, bypassing the event loop's transports."""
+"""A byte stream directly on a non-blocking socket, bypassing the event loop's transports.
+
+uvloop reports a socket's error once, and then closes its watcher of that socket. A later wait for reading would never
+end, and one for writing would raise RuntimeError. Nothing tells a callback that it was the last. But a socket that has
+failed never blocks again. So on such a loop, a task waits only if the socket has just said that it would block.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,7 @@ import anyio
 import anyio.lowlevel
 from anyio import abc, wait_readable, wait_writable
 
-from orbit_net._base.aio.backend import resume_now, running_loop
+from orbit_net._base.aio.backend import may_drop_watchers, resume_now, running_loop
 from orbit_net._base.aio.overlapped import OverlappedReader, OverlappedSender, is_proactor, running_proactor
 from orbit_net._base.fork import close_in_child
 from orbit_net._base.public import set_module
@@ -68,10 +73,11 @@ class _SelectorWaiter:
     The selector's callback resumes the task at once, which saves an iteration of the event loop.
     """
 
-    __slots__ = ("_closed", "_loop", "_number", "_socket", "_waiter", "_watching")
+    __slots__ = ("_closed", "_loop", "_may_drop", "_number", "_socket", "_waiter", "_watching")
 
     def __init__(self, loop: Any, socket: socket) -> None:
         self._loop = loop
+        self._may_drop = may_drop_watchers(loop)
         self._socket = socket
         self._number = socket.fileno()
         self._waiter: Any = None
@@ -81,10 +87,13 @@ class _SelectorWaiter:
         if self._waiter is not None and not self._waiter.done():
             raise anyio.BusyResourceError("reading from")
         while True:
+            if not self._watching and self._socket.fileno() != self._number:
+                raise anyio.ClosedResourceError
+            is_ready = self._may_drop and self._has_input()
             waiter = self._waiter = self._loop.create_future()
-            if not self._watching:
-                if self._socket.fileno() != self._number:
-                    raise anyio.ClosedResourceError
+            if is_ready:
+                self._loop.call_soon(_resume, waiter)  # other tasks run first, as with the watcher
+            elif not self._watching:
                 self._watching = True
                 self._loop.add_reader(self._number, self._readable)
             await waiter
@@ -94,6 +103,14 @@ class _SelectorWaiter:
                 return self._socket.recv(room)
             except (BlockingIOError, InterruptedError):
                 continue
+
+    def _has_input(self) -> bool:
+        """Return whether a read would return data or EOF. Raises the socket's error."""
+        try:
+            self._socket.recv(1, _socket.MSG_PEEK)
+        except (BlockingIOError, InterruptedError):
+            return False
+        return True
 
     def _readable(self) -> None:
         waiter = self._waiter
@@ -116,6 +133,11 @@ class _SelectorWaiter:
             self._waiter.set_result(None)
         if self._socket.fileno() == self._number:
             anyio.notify_closing(self._socket)
+
+
+def _resume(waiter: Any) -> None:
+    if not waiter.done():
+        resume_now(waiter)
 
 
 _CHUNK: Final = 65_536
@@ -156,6 +178,7 @@ class SocketStream(abc.ByteStream):
         self._received = self._sent = self._taken = 0
         self._unsent: list[bytes | memoryview] = []
         self._read_waiter = read_waiter(connected)
+        self._may_drop = may_drop_watchers(running_loop())
         proactor = running_proactor()
         self._sender = OverlappedSender(proactor, connected) if proactor else connected
 
@@ -241,6 +264,10 @@ class SocketStream(abc.ByteStream):
                 else:
                     if self._socket.fileno() < 0:  # closed directly, as the grpclib adapter does
                         raise anyio.ClosedResourceError
+                    if self._may_drop:
+                        with suppress(BlockingIOError, InterruptedError):
+                            self._advance(self._send_some(self._unsent))
+                            continue
                     await wait_writable(self._socket)
                 self._sent = 0
                 if self._unsent:  # send_now() may have sent the rest meanwhile

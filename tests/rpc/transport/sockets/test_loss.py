@@ -5,6 +5,7 @@ import os
 import socket
 import ssl
 import struct
+from contextlib import suppress
 
 import anyio
 import pytest
@@ -12,8 +13,10 @@ import pytest
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net._rpc.transport.sockets.loss import describe_loss
-from orbit_net.errors import ConnectError, ConnectionLost
+from orbit_net.errors import ConnectError, ConnectionLost, InternalError
 from orbit_net.net import Connection, SocketStream
+from orbit_net.server import Server
+from support.loops import THREE_LOOPS
 from support.memory import memory_pair
 from support.settle import until
 
@@ -167,3 +170,32 @@ async def test_bare_byte_stream_error_fails_calls_with_a_generic_description(met
     await connection.run()
     assert str(connection.error) == call.failure.message == "the connection was lost"
     await theirs.aclose()
+
+
+@THREE_LOOPS
+@pytest.mark.parametrize("passes", [0, 5])
+async def test_server_logs_no_error_for_a_stream_of_anyio_that_was_reset(rude, passes, caplog):
+    stream = await anyio.connect_tcp("127.0.0.1", rude.port)
+    await rude.take()
+    await rude.reset()
+    with suppress(anyio.BrokenResourceError):
+        for _ in range(passes):
+            await stream.send(b"x")
+    async with Server([]) as server:
+        await server.serve_stream(stream)
+    assert "ERROR" not in caplog.text
+
+
+@THREE_LOOPS
+async def test_runtime_error_of_an_open_stream_is_an_internal_error(rude, monkeypatch, caplog):
+    async def fail():
+        raise RuntimeError("a bug")
+
+    stream = await anyio.connect_tcp("127.0.0.1", rude.port)
+    await rude.take()
+    monkeypatch.setattr(stream, "send_eof", fail)
+    connection = Connection(stream, client=True)
+    connection.close()
+    await connection.run()
+    assert isinstance(connection.error, InternalError)
+    assert "a bug" in caplog.text

@@ -2,6 +2,7 @@
 
 import errno
 import socket
+import struct
 import time
 from contextlib import asynccontextmanager
 
@@ -324,3 +325,25 @@ async def test_connect_error_includes_the_os_reason():
             await connect(address)
     with pytest.raises(ConnectError, match="no Unix sockets" if WINDOWS else "No such file"):
         await connect(UnixAddress("/nowhere/socket"))
+
+
+@pytest.mark.posix("Windows discards the data that precedes a reset")
+@pytest.mark.parametrize("operation", ["receive", "send"])
+async def test_reset_that_arrives_with_data_fails_the_next_operation(operation):
+    """uvloop closes its watcher of the socket when it reports both."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        near = await connect(TcpAddress(*listener.getsockname()))
+        far, _ = listener.accept()
+
+    async def reset():
+        with far:
+            far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            far.send(b"last")
+
+    with anyio.fail_after(HANG):
+        async with near, anyio.create_task_group() as tasks:
+            tasks.start_soon(reset)
+            with pytest.raises((anyio.BrokenResourceError, anyio.EndOfStream)):
+                assert await near.receive() == b"last"
+                while True:
+                    await (near.receive() if operation == "receive" else near.send(b"more"))
