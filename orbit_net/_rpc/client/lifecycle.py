@@ -51,7 +51,9 @@ The table's waits of 2 s and 0.1 s start when a further reply arrives during the
 program left the call before the server had finished its response.
 
 For example, a program leaves its ``async for`` with ``break``, and the server sends a further reply 50 ms later. The
-exit discards that reply, waits 0.1 s more in case the status follows, and then cancels the call.
+exit waits 0.1 s more in case the status follows, and then cancels the call.
+
+A reply that another task reads does not shorten the wait; see :mod:`.unread`.
 
 Programs rely on these rules and their timers, so they must not change. ``docs/reference/client.md`` lists all the ways
 in which a call can end.
@@ -640,7 +642,7 @@ class Call:
     async def leave(
         self,
         rule: ExitRule,
-        read_status: Callable[[Callable[[bytes], None] | None], Awaitable[None]],
+        read_status: Callable[[ExitTimeout | None], Awaitable[None]],
         *,
         unread: bool,
         dropped: bool,
@@ -649,7 +651,7 @@ class Call:
 
         Args:
             rule: The result of :meth:`exit_rule`.
-            read_status: Reads to the end, and passes each reply that it discards to its argument.
+            read_status: Reads to the end, and reports the replies to its argument.
             unread: Whether a reply has been taken from the stream, but not by the application.
             dropped: Whether the application has dropped the call, and so is not held up by further replies.
         """
@@ -657,27 +659,14 @@ class Call:
             with _SlowExit(self, self._timers, self._method.path):
                 await read_status(None)
             return
-        now = self._timers.now
-        limit = DiscardLimit(now())
-        seconds = rule.timeout  # the timeout that currently applies; 0 once a dropped call has exceeded its limit
-        scope = anyio.CancelScope()
-        if self.deadline is None:  # otherwise the call's own deadline ends the wait
-            scope.deadline = now() + seconds
-
-        def discard(reply: bytes) -> None:
-            nonlocal seconds
-            if dropped and limit.is_exceeded_by(reply, now()):
-                seconds = 0
-                scope.cancel()
-            elif rule.after_reply < seconds and not dropped:
-                seconds = rule.after_reply
-                scope.deadline = now() + seconds
-
+        timeout = ExitTimeout(rule, self._timers.now, has_deadline=self.deadline is not None)
+        scope = timeout.scope
         warning = nullcontext() if dropped else _SlowExit(self, self._timers, self._method.path, scope)
         with scope, warning:
             if unread:
-                discard(b"")
-            await read_status(discard)
+                timeout.on_unread()
+            await read_status(timeout)
+        seconds = timeout.seconds
         was_silent = seconds == rule.timeout  # no reply has shortened the wait
         if scope.cancelled_caught and (was_silent or (rule.warns and seconds)):
             _log.log(
@@ -789,6 +778,43 @@ class Call:
         else:
             self._source.withdraw(self)
         self._source, self.recorder = NO_SOURCE, None
+
+
+class ExitTimeout:
+    """The time limit of one wait for a status under an :class:`ExitRule`.
+
+    Attributes:
+        scope: Is cancelled when the time is over.
+        seconds: The timeout that currently applies; 0 once a dropped call has exceeded its limit.
+    """
+
+    __slots__ = ("_deadline", "_limit", "_now", "_rule", "scope", "seconds")
+
+    def __init__(self, rule: ExitRule, now: Callable[[], float], *, has_deadline: bool) -> None:
+        self._rule = rule
+        self._now = now
+        self._limit = DiscardLimit(now())
+        self._deadline = inf if has_deadline else now() + rule.timeout  # the call's own deadline ends the wait
+        self.scope = anyio.CancelScope(deadline=self._deadline)
+        self.seconds = rule.timeout
+
+    def on_unread(self) -> None:
+        """Shorten the wait, because the application has left a reply unread."""
+        if self._rule.after_reply < self.seconds:
+            self.seconds = self._rule.after_reply
+            self.scope.deadline = self._now() + self.seconds
+
+    def on_reader(self) -> None:
+        """Undo :meth:`on_unread`, because another task reads the replies."""
+        if self.seconds != self._rule.timeout and not self.scope.cancel_called:
+            self.seconds = self._rule.timeout
+            self.scope.deadline = self._deadline
+
+    async def on_discarded(self, reply: bytes) -> None:
+        """Count a reply of a dropped call, and end the wait if its response seems endless."""
+        if self._limit.is_exceeded_by(reply, self._now()):
+            self.seconds = 0
+            self.scope.cancel()
 
 
 class _SlowExit:

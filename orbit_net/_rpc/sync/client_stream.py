@@ -69,4 +69,5 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
         try:
             await self._call._leave(unread=bool(self._arrived))  # noqa: SLF001
         finally:
+            self._has_status = self._call._call.ended  # noqa: SLF001
             self._call.close()

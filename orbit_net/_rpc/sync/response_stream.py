@@ -46,6 +46,8 @@ class ResponseStream(CallInfo, Generic[Reply]):
         self._closed = False
         self._closer: int | None = None
         """The thread that closed it before its end. No other may take that for the end of the response."""
+        self._has_status = False
+        """Whether the exit of a block has got the status. Another thread may then go on reading the replies."""
         self._on_drop = OnDrop(partial(_close, thread, call))
 
     def _run(self, function: Callable[..., Awaitable[Result]], *args: Any) -> Result:
@@ -76,9 +78,10 @@ class ResponseStream(CallInfo, Generic[Reply]):
 
     def __next__(self) -> Reply:
         try:
-            if self._closed and self._closer not in (None, self._thread.threads.get_ident()):
+            is_closed_by_other = self._closed and self._closer not in (None, self._thread.threads.get_ident())
+            if is_closed_by_other and not self._has_status:
                 raise RpcError(Status.CANCELLED, "the call was cancelled by another thread")
-            message = None if self._closed else self._receive()
+            message = self._receive() if is_closed_by_other or not self._closed else None
         except BaseException:
             self.close()
             self._closer = None

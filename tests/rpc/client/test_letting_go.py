@@ -11,7 +11,7 @@ import pytest
 from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
-from orbit_net.errors import LocalProtocolError, RpcError
+from orbit_net.errors import RpcError
 from orbit_net.grpclib.client import Channel as GrpclibChannel
 from orbit_net.interceptors import CallLogging
 from orbit_net.server import ServerSettings
@@ -331,19 +331,6 @@ async def test_receive_that_is_cancelled_in_a_hook_loses_no_message(side):
     async with in_memory(Polling(), **options) as (_, _, stub), stub.chat() as call:
         await upload(call)
         assert [await poll(call) for _ in range(4)] == [b"a", b"b", b"c", None]
-
-
-async def test_exit_while_another_task_receives_names_the_cause():
-    async def read():
-        with pytest.raises(RpcError, match="CANCELLED"):
-            await call.recv_message()
-
-    async with in_memory(Importer(seconds=1)) as (_, _, stub), anyio.create_task_group() as tasks:
-        with pytest.raises(LocalProtocolError, match="inside the block"):
-            async with stub.chat() as call:
-                await upload(call)
-                tasks.start_soon(read)
-                await anyio.sleep(0.1)
 
 
 async def test_exit_that_gives_up_on_the_status_is_logged(caplog):
