@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import logging
+from collections import deque
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -16,12 +18,13 @@ from orbit_net._base.fork import close_in_child
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.server.admission import Admission
+from orbit_net._rpc.transport.sockets.listening import ListeningSocket
 from orbit_net._rpc.transport.sockets.socket import peer_of, prepare, prepare_socket
 from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
 from orbit_net._rpc.transport.sockets.unix_listener import UnixListener
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
     from socket import socket
 
     from anyio.abc import ByteStream, Listener
@@ -45,6 +48,43 @@ _CLIENT_ERRORS: Final = frozenset({errno.ECONNABORTED, errno.ECONNRESET, errno.E
 """Errors of a single connection, which need no backoff."""
 
 
+class _Socket(ListeningSocket):
+    """The socket of one listener. ``last`` has the connections that were queued when it was closed."""
+
+    __slots__ = ("is_closed", "last", "overlapped", "stands_in")
+
+    def __init__(self, raw: socket, *, stands_in: bool) -> None:
+        super().__init__(raw)
+        proactor = running_proactor()
+        self.overlapped = OverlappedAcceptor(proactor, raw) if proactor else None
+        self.stands_in = stands_in
+        self.is_closed = False
+        self.last: deque[tuple[socket, Any]] = deque()
+
+    def take(self, limit: int) -> Iterator[tuple[socket, Any]]:
+        """Yield up to ``limit`` queued connections, each with its peer's address."""
+        for _ in range(0 if self.is_closed else limit):
+            try:
+                yield (self.overlapped or self.raw).accept()
+            # The queue is empty, or another process that shares the socket emptied it.
+            except BlockingIOError:
+                return
+
+    def close(self) -> None:
+        self.is_closed = True
+        if self.overlapped:
+            self.overlapped.close()
+        super().close()
+
+
+@contextmanager
+def _logging_failure() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        _log.warning("failed to accept queued connections at shutdown: %s", error)
+
+
 class Acceptor:
     """Accepts connections and runs ``serve`` for each admitted one in its own task.
 
@@ -66,6 +106,7 @@ class Acceptor:
         self._serve = serve
         self._on_idle = on_idle
         self._accepting: dict[Listener[Any], anyio.CancelScope] = {}
+        self._sockets: dict[Listener[Any], _Socket] = {}
         self._releasing: dict[Listener[Any], anyio.Event] = {}
         self._tasks: Tasks | None = None
         self._failing = LogRateLimiter(OUTAGE)
@@ -86,10 +127,14 @@ class Acceptor:
         else:
             close_in_child(raw)
             self.listening += 1
-            tasks.start_soon(self._accept_queued, tasks, listener, raw, scope, stands_in, serve)
+            listening = self._sockets[listener] = _Socket(raw, stands_in=stands_in)
+            tasks.start_soon(self._accept_queued, tasks, listener, listening, scope, serve)
 
     def stop(self) -> None:
-        """Accept the connections that are already queued, then close all listeners. Does not wait."""
+        """Accept the connections that are already queued, then close all listeners. Does not wait.
+
+        The addresses of sockets are free when this returns, except on a Proactor loop.
+        """
         for listener, scope in self._accepting.items():
             assert self._tasks is not None
             self.busy += 1
@@ -97,6 +142,9 @@ class Acceptor:
                 self._tasks.start_soon(self._close, listener, scope)
             else:
                 scope.cancel()
+                listening = self._sockets.get(listener)
+                if listening is not None and listening.overlapped is None:
+                    self._stop_listening(listener, listening)
         self._accepting.clear()
 
     async def release(self, listener: Listener[Any]) -> None:
@@ -112,7 +160,7 @@ class Acceptor:
     # --- socket listeners ---
 
     async def _accept_queued(
-        self, tasks: Tasks, listener: Any, raw: socket, scope: anyio.CancelScope, stands_in: bool, serve: Serve
+        self, tasks: Tasks, listener: Any, listening: _Socket, scope: anyio.CancelScope, serve: Serve
     ) -> None:
         """Accept until ``scope`` is cancelled, then empty the accept queue and close the socket.
 
@@ -120,32 +168,29 @@ class Acceptor:
         connection when it is cancelled or its socket is closed, and on asyncio its descriptor number may then be
         reused.
         """
-        proactor = running_proactor()
-        overlapped = OverlappedAcceptor(proactor, raw) if proactor else None
+        overlapped = listening.overlapped
         try:
             with scope:
-                while True:
+                while not listening.is_closed:
                     try:
-                        await (overlapped.wait() if overlapped else anyio.wait_readable(raw))
-                        if stands_in:
+                        await (overlapped or listening).wait()
+                        if listening.stands_in:
                             await anyio.sleep(_STAND_IN_DELAY)
-                        self._take_queue(tasks, overlapped or raw, _BURST, serve)
+                        for accepted, address in listening.take(_BURST):
+                            self._start(tasks, accepted, address, serve)
                     except OSError as error:
                         await self._recover(error)
-            if isinstance(listener, UnixListener):
-                listener.unlink()
-            try:
-                if overlapped:
-                    await overlapped.settle()
-                # At most the backlog, or a steady stream of clients would keep the socket open.
-                self._take_queue(tasks, overlapped or raw, 0 if stands_in else self._backlog, serve)
-            except OSError as error:
-                _log.warning("failed to accept queued connections at shutdown: %s", error)
-        finally:
             if overlapped:
-                overlapped.close()
-            raw.close()
-            self.listening -= 1
+                with _logging_failure():
+                    await overlapped.settle()
+            self._stop_listening(listener, listening)
+            while listening.last:
+                self._start(tasks, *listening.last.popleft(), serve)
+        finally:
+            self._close_socket(listening)
+            del self._sockets[listener]
+            for accepted, _ in listening.last:
+                accepted.close()
             with anyio.CancelScope(shield=True):
                 await listener.aclose()
             if listener in self._releasing:
@@ -153,21 +198,29 @@ class Acceptor:
             if listener not in self._accepting:
                 self._done()
 
-    def _take_queue(self, tasks: Tasks, raw: socket | OverlappedAcceptor, limit: int, serve: Serve) -> None:
-        for _ in range(limit):
-            try:
-                accepted, address = raw.accept()
-            # The queue is empty, or another process that shares the socket emptied it.
-            except BlockingIOError:
-                return
-            # A rejected connection gets no task and no stream, which keeps a connection flood cheap.
-            host = _host(address)
-            if self._admit(host):
-                close_in_child(accepted)
-                self.busy += 1
-                tasks.start_soon(self._adopt, accepted, host, serve)
-            else:
-                accepted.close()
+    def _stop_listening(self, listener: Listener[Any], listening: _Socket) -> None:
+        """Close a socket, and leave its queued connections to its task. Works in a callback too. Idempotent."""
+        if isinstance(listener, UnixListener):
+            listener.unlink()
+        with _logging_failure():
+            # At most the backlog, or a steady stream of clients would keep the socket open.
+            listening.last.extend(listening.take(0 if listening.stands_in else self._backlog))
+        self._close_socket(listening)
+
+    def _close_socket(self, listening: _Socket) -> None:
+        if not listening.is_closed:
+            listening.close()
+            self.listening -= 1
+
+    def _start(self, tasks: Tasks, accepted: socket, address: Any, serve: Serve) -> None:
+        # A rejected connection gets no task and no stream, which keeps a connection flood cheap.
+        host = _host(address)
+        if self._admit(host):
+            close_in_child(accepted)
+            self.busy += 1
+            tasks.start_soon(self._adopt, accepted, host, serve)
+        else:
+            accepted.close()
 
     async def _adopt(self, accepted: socket, host: str | None, serve: Serve) -> None:
         try:
