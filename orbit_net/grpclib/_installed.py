@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import anyio
 import grpclib.client
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
+from grpclib.metadata import Deadline
 from h2.errors import ErrorCodes
+from multidict import MultiDict
 
+from orbit_net._base.aio.backend import any_loop_runs
+from orbit_net._base.validation import timeout_of
 from orbit_net._rpc.client.retry.attempt_timeout import is_reached
 from orbit_net._rpc.deadline import detached, inherited_deadline
 from orbit_net._rpc.server.call_state import HIDDEN
 from orbit_net._rpc.server.request import NO_HANDLER
 from orbit_net.grpclib import client, handlers, server, testing
-from orbit_net.grpclib._translation import TranslatedStream, connect_error
+from orbit_net.grpclib._caller_context import Caller, CallerContexts
+from orbit_net.grpclib._names import FormerName
+from orbit_net.grpclib._translation import DeferredStream, TranslatedStream, connect_error
+from orbit_net.server import ConnectionLimits
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -28,23 +37,47 @@ __all__ = ["Channel", "ChannelFor", "Server"]
 class Channel(client.Channel):
     """``grpclib.client.Channel`` on orbit_net."""
 
+    _channel = FormerName(None)
+    _orbit_checks_address = False
+    _orbit_contexts: CallerContexts | None = None
+
     def request(self, *args: Any, **options: Any) -> TranslatedStream:
-        """Return a call, to be entered with ``async with``. It inherits no deadline."""
+        """Return a call, to be entered with ``async with``. It inherits no deadline, and needs no event loop yet."""
+        address = None if self._path else (self._host, self._port)
+        if any_loop_runs():
+            return TranslatedStream(self.__native_call(args, options), address)
+        return DeferredStream(partial(self.__native_call, args, _as_of_now(options)), address)
+
+    def __native_call(self, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        caller = None
+        if self._orbit_contexts is not None and "watcher" not in options:
+            caller = options["watcher"] = Caller(self._orbit_contexts)
         if inherited_deadline.get() is None:  # hot path: detached() costs several function calls
             call: Any = super().request(*args, **options)
         else:
             with detached():
                 call = super().request(*args, **options)
-        return TranslatedStream(call, None if self._path else (self._host, self._port))
+        if caller is not None:
+            caller.call = call._call  # noqa: SLF001
+        return call
 
-    def _translate_connect_error(self, error: Exception) -> Exception:
+    def _orbit_translate_connect_error(self, error: Exception) -> Exception:
         return connect_error(error, None if self._path else (self._host, self._port))
 
-    def _assigned_user_agent(self) -> str:
+    def _orbit_assigned_user_agent(self) -> str:
         return str(vars(grpclib.client)["USER_AGENT"])
 
     def __repr__(self) -> str:
         return f"Channel({self._host!r}, {self._port!r}, ..., path={self._path!r})"
+
+
+def _as_of_now(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options for a call that is created later: its timeout has started, and its metadata is copied."""
+    fixed = {**options, "metadata": MultiDict(options.get("metadata") or ())}
+    if (timeout := fixed.pop("timeout", None)) is not None:
+        deadline = Deadline.from_timeout(timeout_of(timeout))
+        fixed["deadline"] = min(deadline, fixed.get("deadline") or deadline)
+    return fixed
 
 
 class _Handlers(handlers.Handlers):
@@ -77,12 +110,24 @@ async def _report_cancellation(call: ServerStream[Any, Any]) -> None:
 class Server(server.Server):
     """``grpclib.server.Server`` on orbit_net."""
 
-    _handlers_class = _Handlers
-    _waits_for_idle = True  # grpclib's close() leaves connections open, so a reply that was just sent always arrives
+    _running = FormerName(None)
+    _orbit_connection_limits = ConnectionLimits(total=sys.maxsize, per_peer=sys.maxsize)  # no argument could raise them
+    _orbit_handlers_class = _Handlers
+    # grpclib's close() leaves connections open, so a reply that was just sent always arrives.
+    _orbit_waits_for_idle = True
 
 
 class ChannelFor(testing.ChannelFor):
     """``grpclib.testing.ChannelFor`` on orbit_net."""
 
-    _channel_class = Channel
-    _server_class = Server
+    _orbit_channel_class = Channel
+    _orbit_server_class = Server
+
+    async def open(self) -> client.Channel:  # type: ignore[override]
+        """Open the in-memory server and the channel, and return the channel. Handlers get their callers' contexts."""
+        channel = await super().open()
+        pool = self.server._handler_pool  # noqa: SLF001
+        if isinstance(channel, Channel) and pool is not None:
+            contexts = channel._orbit_contexts = CallerContexts()  # noqa: SLF001
+            pool.context_of = contexts.take
+        return channel

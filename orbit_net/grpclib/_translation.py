@@ -17,6 +17,8 @@ status after response headers      ``GRPCError``              by ``recv_trailing
 A server that fails a call before the request has ended also resets the stream (RFC 9113 §8.1). grpclib then raises the
 reset inside the block, and the exit replaces it with the status.
 
+grpclib's ``cancel()`` fails on a call that has already ended, and its exit then raises as without it. Here it returns.
+
 Stubs that use a call without ``async with`` have no exit, so they get a status immediately.
 """
 # ruff: noqa: SLF001 - the source of a failure is not part of a call's public API
@@ -54,13 +56,13 @@ from orbit_net.grpclib._connecting import system_error
 from orbit_net.status import STATUS_BY_TEXT
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator
     from types import TracebackType
 
     from orbit_net._rpc.client.stream import AttemptStream
     from orbit_net.client import ClientStream
 
-__all__ = ["TranslatedStream", "connect_error"]
+__all__ = ["DeferredStream", "TranslatedStream", "connect_error"]
 
 _DEADLINE: Final = "Deadline exceeded"
 _UNREACHABLE: Final = frozenset({errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ETIMEDOUT})
@@ -155,10 +157,13 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
                 raise self._raised_now(error) from error.__cause__
 
     async def cancel(self) -> None:
-        """Cancel the call. The exit then raises nothing."""
-        self._at_exit = None
+        """Cancel the call if it is open. The exit then raises nothing, but does raise the error of an earlier end."""
+        native = self._native
+        if self._is_in_block and (native._call.ended or native.answered):
+            native._context.timers.check_home("a call")
+            return
         self._cancel_done = True
-        await self._native.cancel()
+        await native.cancel()
 
     def __aiter__(self) -> Self:
         aiter(self._native)
@@ -278,6 +283,20 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
         if self._is_channel_closed() and not isinstance(error, ConnectError):
             return StreamTerminatedError("Connection closed")
         return connect_error(error, self._address)
+
+
+class DeferredStream(TranslatedStream):
+    """A call that was requested outside an event loop. Its first operation gets the native call from ``create()``."""
+
+    def __init__(self, create: Callable[[], ClientStream[Any, Any]], address: tuple[str, int] | None) -> None:
+        self._create = create
+        self._address = address
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "_native":
+            self._native = object.__getattribute__(self, "_create")()
+            return self._native
+        return getattr(self._native, name)
 
 
 def connect_error(error: Exception, address: tuple[str, int] | None) -> Exception:

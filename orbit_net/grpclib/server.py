@@ -15,8 +15,10 @@ from grpclib.protocol import H2Protocol
 from orbit_net import server
 from orbit_net._base.aio.backend import current_backend
 from orbit_net.errors import ConfigurationError
+from orbit_net.grpclib._buffers import returning_bytes
 from orbit_net.grpclib._connecting import asyncio_loop
 from orbit_net.grpclib._forwarding import other_names
+from orbit_net.grpclib._names import FormerName
 from orbit_net.grpclib.config import Configuration, server_settings
 from orbit_net.grpclib.encoding.proto import status_details_codec as details_codec
 from orbit_net.grpclib.handlers import Handlers
@@ -80,8 +82,10 @@ class Server(grpclib.server.Server):
     shielded scope. Duplicate method paths and invalid services raise :class:`~orbit_net.errors.ConfigurationError`.
     """
 
-    _handlers_class = Handlers
-    _waits_for_idle = False
+    _orbit_handlers_class = Handlers
+    _orbit_waits_for_idle = False
+    _orbit_connection_limits = server.ConnectionLimits()
+    _running = FormerName("_orbit_handlers")
 
     def __init__(
         self,
@@ -95,15 +99,20 @@ class Server(grpclib.server.Server):
     ) -> None:
         if loop is not None:
             warnings.warn("loop has no effect: the server uses the loop that runs", DeprecationWarning, stacklevel=2)
-        running = self._handlers_class(cleanup)
+        running = self._orbit_handlers_class(cleanup)
+        settings = replace(
+            server_settings(config),
+            connections=self._orbit_connection_limits,
+            hide_methods=running._sees_unknown_methods,  # noqa: SLF001
+        )
         made = server.Server(
             handlers,
-            codec=codec,
-            status_details_codec=details_codec(codec, status_details_codec),
-            settings=replace(server_settings(config), hide_methods=running._sees_unknown_methods),  # noqa: SLF001
+            codec=returning_bytes(codec),
+            status_details_codec=returning_bytes(details_codec(codec, status_details_codec)),
+            settings=settings,
             interceptors=[running],
         )
-        self._take(made, running)
+        self.__take(made, running)
         self._config = (config or Configuration()).__for_server__()
 
     @classmethod
@@ -113,13 +122,13 @@ class Server(grpclib.server.Server):
         ``running`` is the server's interceptor that tracks running handlers, so that closing can cancel them.
         """
         made = cls.__new__(cls)
-        made._take(opened, running)  # noqa: SLF001 - of this class
+        made.__take(opened, running)  # noqa: SLF001 - of this class
         made._server = BoundSockets()  # noqa: SLF001
         return made
 
-    def _take(self, made: server.Server, running: Handlers) -> None:
-        self._served = made
-        self._running = running
+    def __take(self, made: server.Server, running: Handlers) -> None:
+        self.__served = made
+        self._orbit_handlers = running
         self._server: Any = None
         self.__dispatch__ = made.__dispatch__
         self.__admitting: set[_Admitted] = set()  # the tokens that the running override has got
@@ -148,9 +157,9 @@ class Server(grpclib.server.Server):
 
     def __connections(self) -> frozenset[object]:
         """Return one object for each open connection, for programs that count grpclib's ``_handlers``."""
-        if self._running._admit is None:  # noqa: SLF001 - not public
-            return frozenset(self._served.connections)
-        admitted = self._running._admitted  # noqa: SLF001
+        if self._orbit_handlers._admit is None:  # noqa: SLF001 - not public
+            return frozenset(self.__served.connections)
+        admitted = self._orbit_handlers._admitted  # noqa: SLF001
         return frozenset({*self.__admitting, *(token for each, token in admitted.items() if not each.closed)})
 
     if not TYPE_CHECKING:  # type checkers would accept any name
@@ -185,7 +194,7 @@ class Server(grpclib.server.Server):
         if sum(given is not None for given in (path, sock, port if host is None else host)) != 1:
             raise ValueError("specify exactly one of host and port, path, or sock")
         if getattr(self._protocol_factory, "__func__", None) is not _OWN_FACTORY:
-            self._running._admit = self.__admit  # noqa: SLF001 - not public
+            self._orbit_handlers._admit = self.__admit  # noqa: SLF001 - not public
         sockets: list[socket.socket] = []
         if sock is not None:
             sock.listen(backlog)
@@ -196,29 +205,29 @@ class Server(grpclib.server.Server):
             )
         address = str(address_of(sockets[0]) if path is None else UnixAddress(os.fsdecode(path)))
         if ssl is not None:
-            self._served.tls = GivenContext(ssl, server=True)
-        await self._served.open()
+            self.__served.tls = GivenContext(ssl, server=True)
+        await self.__served.open()
         try:
-            await self._served.listen(address, sockets=sockets or None)
+            await self.__served.listen(address, sockets=sockets or None)
         except ConfigurationError as error:
-            await self._served.aclose()
+            await self.__served.aclose()
             for raw in sockets:
                 raw.close()
             raise error.__cause__ or error from None
         self._server = BoundSockets(sockets)
 
     def close(self) -> None:
-        """Stop immediately: send GOAWAY and cancel all handlers. Does not wait, so a callback may call it.
+        """Stop listening, send GOAWAY and cancel all handlers. Does not wait, so a callback may call it.
 
         A handler that calls this gets up to 2 s to finish and deliver its reply. Raises :class:`RuntimeError` before
         :meth:`start`.
         """
-        served = self._started()
-        running = self._running
+        served = self.__started()
+        running = self._orbit_handlers
         if running._is_closing:  # noqa: SLF001 - not public
             return
         call = served._closing_call()  # noqa: SLF001
-        if served._close_when_read(call, running.cancel, waits_for_idle=self._waits_for_idle):  # noqa: SLF001
+        if served._close_when_read(call, running.cancel, waits_for_idle=self._orbit_waits_for_idle):  # noqa: SLF001
             running._is_closing = True  # noqa: SLF001
             running._closer = call  # noqa: SLF001
         else:
@@ -227,21 +236,21 @@ class Server(grpclib.server.Server):
 
     async def wait_closed(self) -> None:
         """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""
-        served = self._started()
-        closer = self._running._closer  # noqa: SLF001 - not public
+        served = self.__started()
+        closer = self._orbit_handlers._closer  # noqa: SLF001 - not public
         if closer is not None and closer._call_state.runner.task is current_backend().current_task():
             # The server is waiting for this very handler, which either has replied or now cannot.
             if closer._call_state.sent:
                 return
             served.close()
-            self._running.cancel()
+            self._orbit_handlers.cancel()
         await served.wait_closed()
         await served.aclose()
 
-    def _started(self) -> server.Server:
+    def __started(self) -> server.Server:
         if self._server is None:
             raise RuntimeError("the server was not started")
-        return self._served
+        return self.__served
 
     async def __aenter__(self) -> Self:
         return self
@@ -253,7 +262,7 @@ class Server(grpclib.server.Server):
         await self.wait_closed()
 
     def __repr__(self) -> str:
-        return f"<grpclib {self._served!r}>"
+        return f"<grpclib {self.__served!r}>"
 
 
 _OWN_FACTORY: Final = Server._protocol_factory  # noqa: SLF001

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_net import testing
+from orbit_net.grpclib._buffers import returning_bytes
 from orbit_net.grpclib._forwarding import other_names
 from orbit_net.grpclib.client import Channel
 from orbit_net.grpclib.config import channel_settings, server_settings
@@ -27,8 +28,8 @@ class ChannelFor(testing.ChannelFor):
     The attribute ``_server`` is the server, for use with ``grpclib.events.listen``.
     """
 
-    _channel_class = Channel
-    _server_class = Server
+    _orbit_channel_class = Channel
+    _orbit_server_class = Server
 
     def __init__(
         self,
@@ -36,20 +37,21 @@ class ChannelFor(testing.ChannelFor):
         codec: CodecBase | None = None,
         status_details_codec: StatusDetailsCodecBase | None = None,
     ) -> None:
-        running = self._server_class._handlers_class(CLEANUP)  # noqa: SLF001 - not public
+        running = self._orbit_server_class._orbit_handlers_class(CLEANUP)  # noqa: SLF001 - not public
         super().__init__(
             services,
-            codec,
-            details_codec(codec, status_details_codec),
+            returning_bytes(codec),
+            returning_bytes(details_codec(codec, status_details_codec)),
             settings=channel_settings(None),
             server_settings=replace(server_settings(None), hide_methods=running._sees_unknown_methods),  # noqa: SLF001
             server_interceptors=[running],
         )
-        self._server = self._server_class.over(self.server, running)
+        self._server = self._orbit_server_class.over(self.server, running)
 
     async def open(self) -> Channel:  # type: ignore[override]
         """Open the in-memory server and the channel, and return the channel."""
-        return self._channel_class.over(await super().open())
+        channel = self._channel = self._orbit_channel_class.over(await super().open())  # grpclib's name for it
+        return channel
 
     async def __aenter__(self) -> Channel:  # type: ignore[override]
         return cast("Channel", await super().__aenter__())

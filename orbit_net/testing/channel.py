@@ -80,7 +80,7 @@ class ChannelFor(Openable):
             settings=server_settings,
             interceptors=server_interceptors,
         )
-        self._options: Mapping[str, Any] = {
+        self.__options: Mapping[str, Any] = {
             "codec": codec,
             "status_details_codec": status_details_codec,
             "settings": settings,
@@ -88,9 +88,9 @@ class ChannelFor(Openable):
             "service_config": service_config,
             "random": random,
         }
-        self._wrap = wrap
-        self._tasks = TaskOwner("a ChannelFor")
-        self._channel: Channel | None = None
+        self.__wrap = wrap
+        self.__tasks = TaskOwner("a ChannelFor")
+        self.__channel: Channel | None = None
 
     async def __aenter__(self) -> Channel:  # type: ignore[override]
         return cast("Channel", await super().__aenter__())
@@ -98,13 +98,13 @@ class ChannelFor(Openable):
     async def open(self) -> Channel:
         """Open the server and the channel, and return the channel."""
         self._bind_loop()
-        self._tasks.check_new()
-        self.connector = MemoryConnector(self._tasks, self.server.serve_stream, wrap=self._wrap)
-        channel = self._channel = Channel(_TARGET, connector=self.connector, **self._options)
+        self.__tasks.check_new()
+        self.connector = MemoryConnector(self.__tasks, self.server.serve_stream, wrap=self.__wrap)
+        channel = self.__channel = Channel(_TARGET, connector=self.connector, **self.__options)
         try:
             with opening("a ChannelFor"):
                 await self.server.open()
-                await self._tasks.open()
+                await self.__tasks.open()
                 await channel.open()
         except BaseException:
             await self.aclose()
@@ -114,14 +114,14 @@ class ChannelFor(Openable):
     async def aclose(self) -> None:
         """Close the channel, then the server."""
         # The channel says GOAWAY first, then the server's side of the connections ends, and last the server itself.
-        if self._channel is not None:
-            await close_in_turn(self._channel.aclose, self._end, self.server.aclose)
+        if self.__channel is not None:
+            await close_in_turn(self.__channel.aclose, self.__end, self.server.aclose)
 
-    async def _end(self) -> None:
+    async def __end(self) -> None:
         self.server.close()
-        await self._tasks.close(self._finish)
+        await self.__tasks.close(self.__finish)
 
-    async def _finish(self) -> None:
+    async def __finish(self) -> None:
         with anyio.move_on_after(_CLOSE_GRACE):
             await self.server.wait_closed()
 

@@ -13,6 +13,9 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._rpc.overload.pacer import current_pacer
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextvars import Context
+
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._rpc.server.call import ServerStream
 
@@ -23,10 +26,10 @@ class HandlerPool:
     """Runs each call in a task of its own, in a copy of the context in which the server was opened.
 
     A task is never reused: a program may keep ``current_task()``, cancel it later, or key state by it. ``calls`` has
-    the calls that were submitted and have not been closed.
+    the calls that were submitted and have not been closed. ``context_of(call)``, if set, may return another context.
     """
 
-    __slots__ = ("_context", "_current_task", "_new_scope", "_pacer", "_tasks", "calls")
+    __slots__ = ("_context", "_current_task", "_new_scope", "_pacer", "_tasks", "calls", "context_of")
 
     def __init__(self, tasks: TaskOwner) -> None:
         self._tasks = tasks
@@ -35,6 +38,7 @@ class HandlerPool:
         self._new_scope, self._current_task = here.new_scope, here.current_task
         self._pacer = current_pacer()
         self.calls: dict[ServerStream[Any, Any], None] = {}  # a set would cost two function calls for each
+        self.context_of: Callable[[ServerStream[Any, Any]], Context | None] | None = None
 
     @property
     def busy(self) -> int:
@@ -45,10 +49,11 @@ class HandlerPool:
         """Run ``call`` soon. Does not block."""
         self.calls[call] = None
         runner = call._call_state.runner
+        context = None if self.context_of is None else self.context_of(call)
+        if context is None:
+            context = self._context.copy()
         # Hot path: bound methods would stay alive for each queued call, and make the garbage collector run more often.
-        runner.outer = self._context.copy().run(
-            self._tasks.start_with_fallback, HandlerPool._run, HandlerPool._close, self, call
-        )
+        runner.outer = context.run(self._tasks.start_with_fallback, HandlerPool._run, HandlerPool._close, self, call)
 
     async def _run(self, call: ServerStream[Any, Any]) -> None:
         try:

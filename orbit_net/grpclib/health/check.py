@@ -36,7 +36,7 @@ class CheckBase(ABC):
         self._value: bool | None = None
 
     @cached_property
-    def _observers(self) -> list[Callable[[], None]]:
+    def _orbit_observers(self) -> list[Callable[[], None]]:
         return []  # not in the constructor, which a subclass written for grpclib does not call
 
     def __status__(self) -> bool | None:
@@ -54,7 +54,7 @@ class CheckBase(ABC):
             changed = await self.__subscribe__()
             try:
                 while True:
-                    self._notify_observers()
+                    self._orbit_notify_observers()
                     await changed.wait()
                     changed.clear()
             finally:
@@ -63,18 +63,18 @@ class CheckBase(ABC):
 
     def observe(self, observer: Callable[[], None]) -> None:
         """Call ``observer()`` whenever the result of this health check changes. It must not block."""
-        self._observers.append(observer)
+        self._orbit_observers.append(observer)
 
-    def _settle(self, value: bool | None) -> bool:
+    def _orbit_settle(self, value: bool | None) -> bool:
         """Store a result, and return whether it changed."""
         changed = value is not self._value
         self._value = value
         if changed:
-            self._notify_observers()
+            self._orbit_notify_observers()
         return changed
 
-    def _notify_observers(self) -> None:
-        for observer in self._observers:
+    def _orbit_notify_observers(self) -> None:
+        for observer in self._orbit_observers:
             observer()
 
 
@@ -86,7 +86,7 @@ class ServiceStatus(CheckBase):
 
     def set(self, value: bool | None) -> None:
         """Set the status: True (healthy), False (unhealthy) or None (unknown)."""
-        self._settle(value)
+        self._orbit_settle(value)
 
     async def __check__(self) -> bool | None:
         """Return the status."""
@@ -117,34 +117,34 @@ class ServiceCheck(CheckBase):
     ) -> None:
         super().__init__(loop)
         self._func = func
-        self._ttl = check_ttl
-        self._timeout = check_timeout
-        self._due = float("-inf")
-        self._checking = False
-        self._checked = Signal()
+        self.__ttl = check_ttl
+        self.__timeout = check_timeout
+        self.__due = float("-inf")
+        self.__checking = False
+        self.__checked = Signal()
 
     async def __check__(self) -> bool | None:
         """Return the last result, or a new one."""
-        if self._checking:
-            while self._checking:
-                await self._checked.wait()
-        elif anyio.current_time() >= self._due:
-            self._checking = True
+        if self.__checking:
+            while self.__checking:
+                await self.__checked.wait()
+        elif anyio.current_time() >= self.__due:
+            self.__checking = True
             try:
-                value = await self._ask()
-                self._due = anyio.current_time() + self._ttl
+                value = await self.__ask()
+                self.__due = anyio.current_time() + self.__ttl
             finally:
-                self._checking = False
-                self._checked.set()
-            if self._settle(value):
+                self.__checking = False
+                self.__checked.set()
+            if self._orbit_settle(value):
                 _log.log(
                     logging.INFO if value else logging.WARNING, "the health check %r returned %r", self._func, value
                 )
         return self._value
 
-    async def _ask(self) -> bool | None:
+    async def __ask(self) -> bool | None:
         try:
-            with anyio.fail_after(self._timeout):
+            with anyio.fail_after(self.__timeout):
                 value: Any = await self._func()
             if value is not None and not isinstance(value, bool):
                 raise TypeError(f"a health check returns True, False or None, not {shown(value)}")
@@ -158,4 +158,4 @@ class ServiceCheck(CheckBase):
         """Run the check whenever its result expires, until cancelled."""
         while True:
             await self.__check__()
-            await anyio.sleep_until(self._due)
+            await anyio.sleep_until(self.__due)

@@ -59,16 +59,16 @@ class Health(GrpcHealthService):
         if health.OVERALL not in map(_name_of, checks):  # by name, since the key may be grpclib's own OVERALL
             checks[OVERALL] = list(chain.from_iterable(checks.values()))
         self._checks = {_name_of(service): tuple(dict.fromkeys(its)) for service, its in checks.items()}
-        self._known = HealthRegistry()
-        super().__init__(self._known)
+        self.__known = HealthRegistry()
+        super().__init__(self.__known)
         for check in dict.fromkeys(chain.from_iterable(self._checks.values())):
-            check.observe(self._refresh)
-        self._refresh()
+            check.observe(self.__refresh)
+        self.__refresh()
 
-    def _refresh(self) -> None:
+    def __refresh(self) -> None:
         for name, checks in self._checks.items():
-            self._known.set(name, _status_of(checks))
-        self._known.wake()  # a shared status may have changed alone
+            self.__known.set(name, _status_of(checks))
+        self.__known.wake()  # a shared status may have changed alone
 
     def _shared_status(self, service: str) -> ServingStatus | None:
         # Other checks run only for this service's own clients, so their results may be missing or outdated.
@@ -80,7 +80,7 @@ class Health(GrpcHealthService):
         """Run those of a service's health checks whose cached result has expired, and return its serving status."""
         for check in self._checks.get(request.service, ()):
             await check.__check__()
-        self._refresh()  # a program's own class of check notifies no observers
+        self.__refresh()  # a program's own class of check notifies no observers
         return await super().check(request)
 
     async def watch(self, request: HealthCheckRequest) -> AsyncIterator[HealthCheckResponse]:

@@ -20,11 +20,14 @@ pytestmark = [pytest.mark.once, pytest.mark.anyio]
 
 PAGE = Path(__file__).parents[3] / "docs" / "migration" / "grpclib.md"
 OURS = {
+    "_buffers",
+    "_caller_context",
     "_connecting",
     "_connection",
     "_forwarding",
     "_install",
     "_installed",
+    "_names",
     "_release",
     "_translation",
     "handlers",
