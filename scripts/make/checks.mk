@@ -36,6 +36,10 @@ CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio cluster/state/test_closing
 	$(addprefix tests/rpc/server/test_,cancellation.py cancelled_work.py default_signals.py fork.py signals.py stop_signals.py) \
 	$(addprefix tests/rpc/sync/test_,exit.py fork_without_hooks.py interruptions.py) \
 	$(addprefix tests/rpc/client/test_,call_credentials.py cancellation.py)
+# The tests of sockets, lost connections and streams. The others use memory or virtual time, or differ little by loop.
+ON_UVLOOP := $(addprefix tests/rpc/,habits/test_receiving.py habits/test_resets.py habits/test_sending.py \
+	transport/security/test_tls.py transport/sockets transport/test_write_at_once.py) \
+	-m 'not stress and not timed and not release'
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
@@ -44,7 +48,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	-k 'not (600 and trio or every_module)'
 
 .PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills floods costs timed mutants wallets \
-	silence demo-etcd threads eager pure interop grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
+	silence demo-etcd threads eager uvloop pure interop grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
 	web-clients manual-layout web-channel windows
 
 ## Longer checks (SHORT=1 shortens them, as the gate and the release check do):
@@ -145,6 +149,9 @@ eager: .venv/ready ## run the quick tests on asyncio under its eager task factor
 	$(PIP) --python .venv-eager install -q --no-compile --no-deps -r constraints.txt; \
 	$(PIP) --python .venv-eager install -q --no-deps --no-build-isolation --editable .; \
 	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick --any-cost -k asyncio $(call pick,--sample=3)
+
+uvloop: .venv-full/installed ## run the tests of sockets, lost connections and streams on uvloop
+	$(BIN)/pytest -q -p support.on_uvloop $(ON_UVLOOP)
 
 pure: .venv/installed dist/wheel ## check that the built wheel, and the environment of make test, need no compiled code
 	$(PURE)/python scripts/pure dist/*.whl .venv
