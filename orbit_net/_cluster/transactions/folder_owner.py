@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.permissions import FILE
+from orbit_net._base.strict_json import read_json
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,7 +32,7 @@ def check_owner(folder: Path, node_id: NodeId) -> None:
     """Log a warning if the folder has another node's name, or give it this node's if it has none. Blocks."""
     path = folder / _NAME
     try:
-        owner = json.loads(path.read_bytes())["node"]
+        owner = read_json(path.read_text("utf-8-sig"))["node"]
     except (OSError, ValueError, LookupError, TypeError):
         with suppress(OSError):  # the logs report a folder that is not writable
             path.touch(FILE)

@@ -279,6 +279,8 @@ class GrpcTransactionMessageSender(Openable):
         return delivery.reply
 
     def _retry_policy(self, message: TransactionMessage) -> RetryPolicy | None:
+        if isinstance(getattr(message, "transaction_id", None), str):
+            raise invalid_argument("message.transaction_id", message.transaction_id, "a TransactionId")
         try:
             return self._retries[type(message)]
         except KeyError:

@@ -119,10 +119,37 @@ async def test_function_of_the_guide_commits_only_if_all_vote_yes_and_releases_l
         world.registry.add(LEDGER, Ledger(lambda method: anyio.sleep(5 if method == "prepare" else 0)))
 
         async def transact(changes):
-            return await namespace["transact"](world.nodes["app"].sender, prepare_of(changes).operations)
+            return await namespace["transact"](world.nodes["app"].sender, prepare_of(changes).operations, world.tasks)
 
         assert await transact(CHANGES)
         assert not await transact({CHECKING: -500, SAVINGS: 500})
         with anyio.move_on_after(1):
             await transact({CHECKING: -1, LEDGER: 1})
+        await anyio.sleep(1)
         assert (world.balance(CHECKING), world.balance(SAVINGS), world.in_doubt()) == (70, 130, 0)
+        assert await transact(CHANGES)
+        await world.restart("c", downtime=5)
+        await anyio.sleep(60)
+        assert (world.balance(CHECKING), world.balance(SAVINGS), world.in_doubt()) == (40, 160, 0)
+
+
+async def test_second_prepare_with_other_operations_gets_a_no_and_a_duplicate_a_yes():
+    async with running("app", "b") as world:
+        sender, first = world.nodes["app"].sender, prepare_of({CHECKING: -30})
+        other = orbit.Prepare(first.transaction_id, prepare_of({CHECKING: -5}).operations)
+        for _ in range(2):
+            votes = [(await sender.send_message(CHECKING, message)).vote for message in (first, other, first)]
+            assert [vote.kind.name for vote in votes] == ["YES", "NO", "YES"]
+            assert "other operations" in votes[1].reason
+            await sender.send_message(CHECKING, orbit.Commit(first.transaction_id))
+        assert world.balance(CHECKING) == 70
+
+
+async def test_decision_with_a_wrongly_rebuilt_id_is_refused():
+    async with running("app", "b") as world:
+        sender, prepare = world.nodes["app"].sender, prepare_of({CHECKING: -30})
+        await sender.send_message(CHECKING, prepare)
+        with pytest.raises(orbit.OrbitError, match="created_at"):
+            await sender.send_message(CHECKING, orbit.Abort(orbit.TransactionId(prepare.transaction_id.id, APP, 0), ""))
+        with pytest.raises(orbit.OrbitError, match="TransactionId"):
+            await sender.send_message(CHECKING, orbit.Commit(str(prepare.transaction_id)))

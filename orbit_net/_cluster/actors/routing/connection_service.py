@@ -6,7 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import replace
-from inspect import isawaitable
+from inspect import isawaitable, isroutine
 from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +20,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, whole
+from orbit_net._base.validation import instance, invalid_argument, whole
 from orbit_net._cluster.actors.actor_stats import InvocationReport
 from orbit_net._cluster.actors.actor_type import unwrapped
 from orbit_net._cluster.actors.failure import failure_of, is_declared
@@ -131,6 +131,9 @@ class OrbitConnectionService(ConnectionServiceBase):
         security: ClusterSecurity | None = None,
         strict_drain: bool = False,
     ) -> None:
+        given: object = node_id
+        if isinstance(given, str) or isroutine(given):
+            raise invalid_argument("node_id", given, "a NodeId")
         instance("security", security, ClusterSecurity)
         whole("max_unanswered", max_unanswered, 1)
         self._cluster_tls = security and security.tls

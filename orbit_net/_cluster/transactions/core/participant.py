@@ -15,12 +15,14 @@ state.
 from __future__ import annotations
 
 import heapq
+import json
 from enum import Enum
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.contracts import completed
 from orbit_net._base.deprecation import RenamedMember
+from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
@@ -63,6 +65,9 @@ if TYPE_CHECKING:
 
 
 ParticipantEffects: TypeAlias = Effects[VoteRecord]
+
+_DIGESTS: Final = 4_096
+"""The latest manually sent Prepares whose operations are compared with those of a repetition, in about 2 MB."""
 
 
 class _Order(Enum):
@@ -155,6 +160,7 @@ class ParticipantCore:
         self._on_deletion: OnDeletion | None = None
         self._states: dict[AddressableReference, str] = {}
         self._votes: dict[Name, str | None] = {}
+        self._digests: BoundedDict[Name, int] = BoundedDict(_DIGESTS)
         self._locks = LockTable(config)
         self._doubts: dict[TransactionId, _Doubt] = {}
         self._history = History(config.remembered)
@@ -248,6 +254,9 @@ class ParticipantCore:
         """
         actor = as_text(actor)
         name = (actor, transaction_id)
+        if not transaction_id.log_id and self._is_another_prepare(name, operations):
+            reason = f"{actor} has had a Prepare of {transaction_id} with other operations: send them all in one"
+            return Effects(after=(_vote(name, TransactionVote.no(reason)),))
         match _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]:
             case _Move.DECIDE:
                 return self._decide(name, operations, now)
@@ -255,6 +264,13 @@ class ParticipantCore:
                 return Effects(after=(self._yes(name, operations),))
             case _:
                 return Effects(after=(_vote(name, TransactionVote.no(self._history.reason(name))),))
+
+    def _is_another_prepare(self, name: Name, operations: Sequence[TransactionOperation]) -> bool:
+        """Return whether a Prepare is no duplicate of an earlier one. A yes would drop its operations."""
+        content = [(each.operation_type, each.operation_data) for each in operations]
+        digest = hash(json.dumps(content, sort_keys=True, default=repr))
+        first = self._digests[name] = self._digests.get(name, digest)
+        return digest != first
 
     def commit(self, actor: AddressableReference, transaction_id: TransactionId, now: float) -> ParticipantEffects:
         """Commit a prepared transaction on one actor."""
@@ -290,6 +306,10 @@ class ParticipantCore:
 
     def _carry_out(self, name: Name, order: _Order, reason: str, now: float) -> ParticipantEffects:
         standing = self.standing(*name)
+        held = None if standing is ParticipantState.PREPARED else self._locks.holder(name[0])
+        if held is not None and str(held) == str(name[1]) and held.created_at != name[1].created_at:
+            error = f"{name[0]} has prepared {held} with created_at={held.created_at}, which is part of the ID"
+            return Effects(after=(_acknowledgement(name, error),))
         match _MOVES[standing, order]:
             case _Move.APPLY:
                 return self._apply(name, now)
