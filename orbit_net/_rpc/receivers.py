@@ -18,12 +18,12 @@ A hook may delay a cancellation for any time, as ``anyio.to_thread.run_sync`` do
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.tasks import Signal
 from orbit_net.errors import LocalProtocolError
 
@@ -34,6 +34,8 @@ Result = TypeVar("Result")
 
 _PASSES: Final = 16
 """Passes of the event loop in which a cancellation must arrive. It takes two, and one more for each nested task."""
+_hooks_of: Final[ContextVar[Receivers | None]] = ContextVar("orbit_net_receive_hooks", default=None)
+"""The call whose receive hooks are running in this task, or in the one that has started it."""
 
 
 class Receivers:
@@ -44,6 +46,7 @@ class Receivers:
     Attributes:
         active: The number of receives in progress.
         waiting: The number of tasks in :meth:`take_over`.
+        in_hooks: The number of receives that are running the program's hooks.
         changed: Present once a task has waited in :meth:`wait`.
     """
 
@@ -52,7 +55,7 @@ class Receivers:
     waiting = 0
     changed: Signal | None = None
     _is_holding = False
-    _in_hooks: frozenset[int] = frozenset()
+    in_hooks = 0
 
     async def take_over(self, *, has_message: bool) -> None:
         """Let a cancelled receive end, before another starts. ``has_message`` means that the new one need not wait.
@@ -60,12 +63,12 @@ class Receivers:
         Raises :class:`LocalProtocolError` if both wanted the same message. If the live one is still waiting for it,
         this returns, and the stream raises that error.
         """
-        if _task_id() in self._in_hooks:  # a hook receives a message of its own
+        if self.in_hooks and _hooks_of.get() is self:  # a hook receives a message of its own
             return
         self.waiting += 1
         try:
             for _ in range(_PASSES):
-                while self._in_hooks:
+                while self.in_hooks:
                     has_message = True  # the other receive has its own
                     await self.wait()
                 if not self.active:
@@ -88,13 +91,16 @@ class Receivers:
 
     async def run_hooks(self, hooks: Awaitable[Result]) -> Result:
         """Await the program's hooks for a receive."""
-        before = self._in_hooks
-        task = {_task_id()} - before
-        self._in_hooks = before | task
+        before = _hooks_of.get()
+        _hooks_of.set(self)
+        self.in_hooks += 1
+        if self.changed is not None:
+            self.changed.set()
         try:
             return await hooks
         finally:
-            self._in_hooks -= task
+            self.in_hooks -= 1
+            _hooks_of.set(before)
             if self.changed is not None:
                 self.changed.set()
 
@@ -108,7 +114,3 @@ class Receivers:
         """Wake the tasks in :meth:`wait`."""
         if self.changed is not None:
             self.changed.set()
-
-
-def _task_id() -> int:
-    return id(current_backend().current_task())

@@ -24,4 +24,6 @@ class _CopyingCodec:
 def returning_bytes(codec: Any) -> Any:
     """Return a message codec or a status details codec that encodes to bytes. Ours and invalid ones stay unwrapped."""
     is_ours = type(codec).__module__.partition(".")[0] == "orbit_net"
-    return _CopyingCodec(codec) if hasattr(codec, "encode") and not is_ours else codec
+    # The server recognises the standard details by their class.
+    is_standard = any(base.__name__ == "ProtoStatusDetailsCodec" for base in type(codec).__mro__)
+    return _CopyingCodec(codec) if hasattr(codec, "encode") and not (is_ours or is_standard) else codec

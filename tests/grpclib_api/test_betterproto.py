@@ -200,6 +200,18 @@ class _Broken(Exception):
     """What a request iterator of these tests raises."""
 
 
+def silent(relay):
+    """betterproto does not close a handler's generator if a send is cancelled, and trio warns of that."""
+
+    class Relay(service(relay)):
+        async def chat(self, notes):
+            async for _ in notes:
+                pass
+            yield relay.Reply()
+
+    return Relay
+
+
 @pytest.mark.parametrize("kind", ["async", "sync"])
 async def test_bidi_request_iterator_exception_reaches_the_caller(relay, kind, count_tasks):
     async def asynchronous():
@@ -210,7 +222,7 @@ async def test_bidi_request_iterator_exception_reaches_the_caller(relay, kind, c
         yield relay.Note(number=1)
         raise _Broken("out of notes")
 
-    async with serving(relay) as (_, _, stub):
+    async with serving(relay, silent(relay)) as (_, _, stub):
         await stub.say(relay.Note())
         tasks = count_tasks()
         with pytest.raises(_Broken, match="out of notes"):
@@ -228,7 +240,7 @@ async def test_library_error_from_a_request_iterator_reaches_the_caller_unchange
         yield relay.Note(number=1)
         raise error
 
-    async with serving(relay) as (_, _, stub):
+    async with serving(relay, silent(relay)) as (_, _, stub):
         with pytest.raises(type(error)) as caught, anyio.fail_after(HANG):
             async for _ in stub.chat(notes()):
                 pass

@@ -264,3 +264,58 @@ async def test_receive_after_the_exit_fails_where_replies_were_discarded(has_rea
         with pytest.raises(LocalProtocolError, match="discarded"):
             await read(call, taken)
     assert taken == feed.replies[: 6 if has_reader else 4]
+
+
+class Endless(Echo):
+    async def chat(self, stream):
+        while True:
+            await stream.send_message(b"x")
+            await anyio.sleep(0.01)
+
+
+async def test_exit_stops_waiting_for_a_reader_that_has_ended():
+    async def read_once(call):
+        await anyio.sleep(0.005)
+        await call.recv_message()
+
+    async with in_memory(Endless()) as (_, _, stub), anyio.create_task_group() as tasks:
+        with anyio.fail_after(3):
+            async with stub.chat() as call:
+                await call.send_message(b"", end=True)
+                await call.recv_message()
+                tasks.start_soon(read_once, call)
+
+
+async def test_exit_does_not_wait_for_the_hook_of_a_reader():
+    has_left, messages = anyio.Event(), []
+
+    async def holding(call, proceed):
+        async def hook(message):
+            await has_left.wait()
+            return message
+
+        call.on_receive(hook)
+        await proceed(call)
+
+    async with in_memory(Echo(), interceptors=[holding]) as (_, _, stub), anyio.create_task_group() as tasks:
+        with anyio.fail_after(3):
+            async with stub.chat() as call:
+                await call.send_message(b"a")
+                await call.send_message(b"b", end=True)
+                tasks.start_soon(read, call, messages)
+                await anyio.sleep(1)
+        has_left.set()
+    assert messages == [b"a", b"b"]
+
+
+async def test_sender_that_pauses_between_messages_never_has_to_wait():
+    messages = []
+    async with in_memory(Echo()) as (_, _, stub), stub.chat() as call:
+        await call.send_request()
+        for _ in range(200):
+            with anyio.move_on_after(0):
+                await call.send_message(b"x")
+            await anyio.sleep(0.001)
+        await call.end()
+        await read(call, messages)
+    assert len(messages) == 200

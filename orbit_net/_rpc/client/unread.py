@@ -12,11 +12,12 @@ raises an error at the gap.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
@@ -55,6 +56,7 @@ class UnreadReplies:
         "_has_reader",
         "_is_draining",
         "_limit",
+        "_reader",
         "_receivers",
         "_size",
         "_timeout",
@@ -73,6 +75,8 @@ class UnreadReplies:
         self._timeout: DrainTimeout | None = None
         self._is_draining = False
         self._has_reader = False
+        self._reader: Any = None
+        """The task of the last receive."""
         self._has_gap = False
 
     # --- called by a receive ---
@@ -117,6 +121,10 @@ class UnreadReplies:
             self.messages.appendleft(message)
             self._size += len(message) + PREFIX_SIZE
 
+    def on_received(self) -> None:
+        """Record the task of a receive that has its result. It may have started before the drain."""
+        self._reader = current_backend().current_task()
+
     def _note_reader(self) -> None:
         self._has_reader = True
         if self._timeout is not None:
@@ -139,11 +147,12 @@ class UnreadReplies:
             await receivers.wait()
         self._is_draining = True
         self._has_reader = False
+        self._reader = None
         self._timeout = timeout
         try:
             if receivers.active:
                 self._note_reader()
-            while receivers.active > self._waiting:
+            while receivers.active - receivers.in_hooks > self._waiting:  # a hook may wait for the end of the drain
                 await receivers.wait()
             if self.messages:
                 self._report_unread()
@@ -172,9 +181,16 @@ class UnreadReplies:
                 self._has_reader = False
 
     def _report_unread(self) -> None:
-        if self._timeout is not None and not self._has_reader:
+        # Only the time limit follows the task: a reader may start one for each receive, and so come back.
+        has_left = not self._receivers.active and self._reader is not None and _has_ended(self._reader)
+        if self._timeout is not None and (has_left or not self._has_reader):
             self._timeout.on_unread()
 
     async def _wait_for_receives(self) -> None:
-        while self._receivers.active or self._receivers.waiting:
+        while self._receivers.active > self._receivers.in_hooks or self._receivers.waiting:
             await self._receivers.wait()
+
+
+def _has_ended(task: Any) -> bool:
+    """Return whether a task of asyncio or of trio has ended."""
+    return bool(task.done()) if hasattr(task, "done") else getattr(task.coro, "cr_frame", task) is None
