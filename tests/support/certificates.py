@@ -47,11 +47,11 @@ class Authority:
         """Issue a certificate for client and server use. If ``hosts`` is None, it has no alternative names."""
         return Pair(x509.Key(), subject=common_name, start=start, end=end, hosts=hosts, **self._issuer)
 
-    def revoke(self, *pairs):
+    def revoke(self, *pairs, **options):
         """Return a revocation list of these pairs, as PEM."""
         serials = [pair.serial for pair in pairs]
         return x509.pem(
-            "X509 CRL", x509.revocation_list(serials=serials, start=NOW - DAY, end=NOW + DAY, **self._issuer)
+            "X509 CRL", x509.revocation_list(serials=serials, start=NOW - DAY, end=NOW + DAY, **self._issuer, **options)
         )
 
     def expired(self, common_name="node-1", **options):

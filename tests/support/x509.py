@@ -98,11 +98,11 @@ def certificate(*, serial, subject, key, issuer, issuer_key, start, end, hosts=N
     return _sequence(signed, algorithm, _bits(issuer_key.sign(signed)))
 
 
-def revocation_list(*, serials, issuer, issuer_key, start, end):
-    """Return a certificate revocation list as DER (RFC 5280, section 5)."""
+def revocation_list(*, serials, issuer, issuer_key, start, end, spelling=None):
+    """Return a certificate revocation list as DER (RFC 5280, section 5). ``spelling`` is a tag and an issuer."""
     algorithm = _sequence(_oid("ecdsa-with-SHA256"))
     revoked = _sequence(*(_sequence(_integer(serial), _time(start)) for serial in serials))
-    signed = _sequence(algorithm, _name(issuer), _time(start), _time(end), revoked)
+    signed = _sequence(algorithm, _name(issuer, spelling), _time(start), _time(end), revoked)
     return _sequence(signed, algorithm, _bits(issuer_key.sign(signed)))
 
 
@@ -117,8 +117,8 @@ def _extension(name, value, *, critical=False):
     return _sequence(_oid(name), _TRUE if critical else b"", _octets(value))
 
 
-def _name(common_name):
-    return _sequence(_der(0x31, _sequence(_oid("commonName"), _der(0x0C, common_name.encode()))))
+def _name(common_name, spelling=None):
+    return _sequence(_der(0x31, _sequence(_oid("commonName"), _der(*spelling or (0x0C, common_name.encode())))))
 
 
 def _general_name(host):
@@ -131,8 +131,8 @@ def _general_name(host):
 
 
 def _time(utc):
-    text = f"{utc:%Y%m%d%H%M%S}Z".encode()
-    return _der(0x17, text[2:]) if utc.year < 2050 else _der(0x18, text)
+    text = f"{utc.year:04}{utc:%m%d%H%M%S}Z".encode()
+    return _der(0x17, text[2:]) if 1950 <= utc.year < 2050 else _der(0x18, text)
 
 
 def _der(tag, content):

@@ -394,7 +394,7 @@ class Credentials:
                 start, end = validity_of(chain)
             except ValueError:  # OpenSSL has accepted it
                 continue
-            if not start - _CLOCK_SKEW <= now <= end:
+            if now + _CLOCK_SKEW < start or end < now:  # no arithmetic on its dates, which may be in the year 1
                 fault = f"expired at {end}" if end < now else f"is not valid before {start}"
                 if self._valid_until is not None and now <= self._valid_until:
                     raise ConfigurationError(f"the certificate {_name(certificate)} {fault}")

@@ -10,6 +10,7 @@ from base64 import b64decode
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
+from unicodedata import normalize
 
 _INTEGER: Final = 0x02
 _UTC_TIME: Final = 0x17
@@ -17,12 +18,24 @@ _SEQUENCE: Final = 0x30
 _VERSION: Final = 0xA0
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
 """A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
+_STRING_ENCODINGS: Final = {
+    0x0C: "utf-8",  # UTF8String
+    0x13: "latin-1",  # PrintableString
+    0x14: "latin-1",  # TeletexString
+    0x16: "latin-1",  # IA5String
+    0x1A: "latin-1",  # VisibleString
+    0x1C: "utf-32-be",  # UniversalString
+    0x1E: "utf-16-be",  # BMPString
+}
+
+Name = tuple[frozenset[tuple[bytes, object]], ...]
+"""A distinguished name in a form that can be compared: for each of its parts, the attributes' types and values."""
 
 
 class CertificateId(NamedTuple):
-    """The encoded issuer and serial number, which together identify a certificate."""
+    """The issuer and the encoded serial number, which together identify a certificate."""
 
-    issuer: bytes
+    issuer: Name
     serial: bytes
 
 
@@ -49,7 +62,7 @@ def issuer_expiry(chain: bytes) -> datetime | None:
         leaf, *others = _blocks(chain, b"CERTIFICATE")
         for other in others:
             _serial, _algorithm, issuer, validity, subject, *_ = _signed_fields(other, _VERSION)
-            if subject.content == id_of(leaf).issuer and subject != issuer:  # peers use their own copy of a root
+            if id_of(leaf).issuer == _name(subject) != _name(issuer):  # peers use their own copy of a root
                 _start, end = _elements(validity.content)
                 ends.append(_time(end))
     return max(ends, default=None)
@@ -63,7 +76,7 @@ def contains_der(pem: bytes) -> bool:
 def id_of(certificate: bytes) -> CertificateId:
     """Return the ID of a certificate in DER. Raises :class:`ValueError` if it is malformed."""
     serial, _algorithm, issuer, *_ = _signed_fields(certificate, _VERSION)
-    return CertificateId(issuer.content, serial.content)
+    return CertificateId(_name(issuer), serial.content)
 
 
 def revoked_in(pem: bytes) -> frozenset[CertificateId]:
@@ -72,10 +85,24 @@ def revoked_in(pem: bytes) -> frozenset[CertificateId]:
     for block in _blocks(pem, b"X509 CRL"):
         _algorithm, issuer, *rest = _signed_fields(block, _INTEGER)
         entries = next((each.content for each in rest if each.tag == _SEQUENCE), b"")
+        name = _name(issuer)
         for entry in _elements(entries):
             serial, *_ = _elements(entry.content)
-            revoked.add(CertificateId(issuer.content, serial.content))
+            revoked.add(CertificateId(name, serial.content))
     return frozenset(revoked)
+
+
+def _name(name: _Element) -> Name:
+    return tuple(frozenset(map(_attribute, _elements(part.content))) for part in _elements(name.content))
+
+
+def _attribute(attribute: _Element) -> tuple[bytes, object]:
+    """Return the type and value. String type, letter case and repeated spaces do not count (RFC 5280 §7.1)."""
+    kind, value = _elements(attribute.content)
+    if value.tag not in _STRING_ENCODINGS:
+        return kind.content, value
+    text = value.content.decode(_STRING_ENCODINGS[value.tag], "replace")
+    return kind.content, " ".join(normalize("NFKC", text).casefold().split())
 
 
 def _blocks(pem: bytes, label: bytes) -> list[bytes]:

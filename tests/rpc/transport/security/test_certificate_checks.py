@@ -87,6 +87,23 @@ async def test_crl_in_ca_rejects_only_the_listed_peers(site, protocol, caplog):
             await call(target, wary, protocol=protocol)
 
 
+@pytest.mark.parametrize(
+    "spelling", [(0x13, b"test authority"), (0x0C, b" Test  AUTHORITY"), (0x1E, "test authority".encode("utf-16-be"))]
+)
+async def test_crl_counts_however_it_spells_its_issuer(site, spelling):
+    crl = site.authority.revoke(site.client, spelling=spelling)
+    async with serving(site.for_mtls(ca=site.authority.pem + crl)) as (_, target):
+        await call(target, site.for_client(site.authority.issue()))
+        with pytest.raises(RpcError):
+            await call(target, site.with_certificate())
+
+
+async def test_certificate_that_starts_in_the_year_1_loads(site):
+    pair = site.authority.issue(start=NOW.replace(year=1, month=1, day=1, hour=0, minute=0, second=0))
+    async with serving(site.for_mtls(pair)) as (_, target):
+        await call(target, site.for_client(pair))
+
+
 def test_crl_in_der_is_logged(site, caplog):
     crl = site.authority.revoke(site.client)
     Server([], tls=site.for_mtls(ca="# Zürich 0ä\n".encode() + site.authority.pem + crl))
