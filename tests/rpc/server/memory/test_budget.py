@@ -14,6 +14,7 @@ import pytest
 
 from orbit_net._rpc.http2.deframer import Deframer, pack_prefix
 from orbit_net._rpc.server.memory import budget
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.server import ServerSettings
@@ -400,3 +401,11 @@ async def test_honest_uploads_all_succeed_and_below_the_budget_none_waits(seed, 
                 sizes = [chance.choice([10, 50_000, chance.randrange(4_000_000)]) for _ in range(count)]
                 tasks.start_soon(upload, channel, sizes, chance.choice([0, 90 if limit is None else 2]))
     assert limit is not None or not caplog.records
+
+
+@pytest.mark.parametrize(("configured", "expected"), [(None, 64 * MIB), (20 * MIB, 20 * MIB)])
+async def test_only_the_default_budget_follows_a_changed_limit(process, configured, expected):
+    memory = budget.RequestMemory(ServerSettings(max_request_memory=configured), Timers())
+    process.size = 256 * MIB
+    memory.note(MIB)
+    assert memory.limit == expected

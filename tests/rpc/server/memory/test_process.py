@@ -35,6 +35,21 @@ def test_limit_of_an_ancestor_cgroup_applies_and_page_cache_is_not_in_use(tmp_pa
     assert (process.size, process.share_in_use()) == (100 * MIB, 0.5)
 
 
+def test_changed_limit_is_noticed_and_an_unreadable_one_stays(tmp_path, monkeypatch):
+    monkeypatch.setattr("orbit_net._base.process_memory._LIMITS_LAST", 0)
+    files = {"memory.max": 100 * MIB, "memory.current": 50 * MIB, "memory.stat": "anon 1\n"}
+    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    process = process_with(tmp_path, {"proc/self/cgroup": "0::/\n", **files})
+    limit = tmp_path / "sys/fs/cgroup/memory.max"
+    limit.write_text(str(200 * MIB))
+    assert (process.share_in_use(), process.size) == (0.25, 200 * MIB)
+    limit.unlink()
+    assert (process.share_in_use(), process.size) == (0.25, 200 * MIB)
+    limit.write_text("max")
+    process.share_in_use()
+    assert process.size > 200 * MIB
+
+
 def test_container_of_cgroup_version_1_sees_its_limit_at_the_root(tmp_path):
     process = process_with(
         tmp_path,
