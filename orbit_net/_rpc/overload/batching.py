@@ -81,15 +81,11 @@ class Backlog(NamedTuple):
 
     def urgent_width(self) -> int:
         """Return the width of the probe that their deadlines justify, or 0 if spacing serves them in time."""
-        seconds = self.calls * self.cost
-        in_time = NEAR_MISS * self.time_left
-        if seconds <= in_time:
+        if self.calls * self.cost <= self.time_left:
             return 0
-        widest = _widest(self.cost, self.max_probe)
-        if seconds <= self.time_left:
-            return widest
         # Calls are about to be lost, so even costly ones get more than a pair.
-        return max(widest, min(self.last_resort, int(in_time / self.cost)))
+        in_time = int(NEAR_MISS * self.time_left / self.cost)
+        return max(_widest(self.cost, self.max_probe), min(self.last_resort, in_time))
 
     @property
     def last_resort(self) -> int:

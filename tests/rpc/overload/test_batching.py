@@ -206,6 +206,11 @@ async def test_impatient_call_behind_a_patient_batch_causes_no_wide_probe():
         assert max(await stalls_during(burst(call, 30))) < 0.8
 
 
+async def test_burst_that_just_fits_its_deadline_causes_no_wide_probe():
+    async with warmed_up(unshared) as (_, call):
+        assert max(await stalls_during(seconds_of_burst(partial(call, timeout=1), 12))) < 4 * COST
+
+
 async def test_last_resort_does_not_grow_with_the_timeout():
     async with warmed_up(unshared, 0.9) as (_, call):
         assert max(await stalls_during(burst(partial(call, timeout=20), 30))) < 3

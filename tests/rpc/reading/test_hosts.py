@@ -195,7 +195,7 @@ async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monk
 
 
 @pytest.mark.parametrize(
-    ("slices_between", "stall_limit", "longest"), [(100, 9, SLICE_SECONDS), (5, 9, 0.16), (5, 0.3, 0.02)]
+    ("slices_between", "stall_limit", "longest"), [(5, 9, SLICE_SECONDS), (1, 9, 0.16), (1, 0.3, 0.02)]
 )
 async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, stall_limit, longest):
     monkeypatch.setattr(current_fair_queue(), "stall_limits", [lambda: stall_limit])
@@ -206,6 +206,37 @@ async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slic
         pace.run(lambda scale: times.append(scale * SLICE_SECONDS))
         times.append(pause)
     assert max(times[::2]) == pytest.approx(longest)
+
+
+async def test_task_that_usually_sleeps_earns_no_long_slice_by_catching_up(monkeypatch):
+    times = []
+    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
+    pace = Pace(SliceTotals())
+    for pause in ([0.05] + [0] * 12) * 8 + [0.05] * 5 + [0]:
+        pace.run(lambda scale: times.append(scale * SLICE_SECONDS))
+        times.append(pause)
+    assert max(times[::2]) == pytest.approx(SLICE_SECONDS)
+
+
+async def test_time_between_cancelled_receives_earns_no_long_slice(monkeypatch, repeatable):
+    spent = {"idle": 0.0, "decoding": 0.0}
+    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(spent.values()))
+
+    def endless(_):
+        while True:
+            spent["decoding"] += 0.001
+            report(1)
+            scope.cancel()
+            yield
+
+    reading = reading_of_steps(endless)
+    for _ in range(10):
+        before = spent["decoding"]
+        with anyio.CancelScope() as scope:
+            await reading.finish()
+        spent["idle"] += 0.1
+    reading.abandon()
+    assert 0 < spent["decoding"] - before < 0.02
 
 
 async def test_receive_after_an_interrupt_of_the_decoder_fails_and_the_lane_continues():
