@@ -242,6 +242,14 @@ def marks_of(actor_class: type) -> Marks:
     return found
 
 
+def _constructor(actor_class: type) -> Callable[[AddressableReference], Any]:
+    """Return a function that calls the class with an actor's reference, unless it takes no arguments."""
+    with suppress(ValueError):  # a subclass of a built-in type may have no signature
+        if not inspect.signature(actor_class).parameters:
+            return lambda _: actor_class()
+    return actor_class
+
+
 class ActorType:
     """A registered actor type. Its methods are the class's public ``async def`` methods, except the two hooks.
 
@@ -258,7 +266,7 @@ class ActorType:
         local: Collection[str] = (),
     ) -> None:
         self.name = name
-        self.make: Callable[[AddressableReference], Any] = actor_class if factory is None else factory
+        self.make: Callable[[AddressableReference], Any] = _constructor(actor_class) if factory is None else factory
         self._methods = _methods_of(actor_class, local)
         self.invocable = frozenset(self._methods)
         self.has_on_activate = hasattr(actor_class, "on_activate")

@@ -35,8 +35,6 @@ class ActorClass(ActorType):
     """An actor type with typed arguments. Raises :class:`ConfigurationError` for an unsupported annotation."""
 
     def __init__(self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None) -> None:
-        if factory is None and not inspect.signature(actor_class).parameters:
-            factory = lambda _: actor_class()  # noqa: E731
         local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
         super().__init__(actor_class, name, factory, local)
         self.invocable |= {RELEASE, REMIND, REPAIR}

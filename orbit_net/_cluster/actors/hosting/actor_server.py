@@ -203,9 +203,9 @@ class ActorServer(Openable):
     ) -> None:
         """Register an actor class under ``name``, by default the class name or that of :func:`stored_as`.
 
-        ``factory``, by default the class, is called with the actor's reference. The optional hooks ``async def
-        on_activate(self)`` and ``on_deactivate(self)`` run around each activation. Raises :class:`ConfigurationError`
-        if the name is taken.
+        ``factory`` is called with the actor's reference. By default it is the class, which may also take no arguments.
+        The optional hooks ``async def on_activate(self)`` and ``on_deactivate(self)`` run around each activation.
+        Raises :class:`ConfigurationError` if the name is taken.
         """
         name = name_of(actor_class) if name is None else name
         if name in self._types:

@@ -18,6 +18,7 @@ from orbit_net.model import (
     InvocationValue,
     StringKey,
 )
+from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.testing import virtual_time
 from support.settle import until
 
@@ -88,6 +89,21 @@ async def test_actor_activates_once_runs_calls_in_order_and_deactivates_on_drain
     await actors.drain()
     assert EVENTS == ["activate", "a", "b", "c", "deactivate"]
     assert actors.active == ()
+
+
+async def test_class_whose_constructor_takes_no_arguments_can_be_invoked():
+    class Counter:
+        def __init__(self):
+            self.total = 0
+
+        async def add(self):
+            self.total += 1
+            return self.total
+
+    async with OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"})) as node:
+        node.register(Counter)
+        await node.wait_ready()
+        assert await node.actors.proxy(Counter, "one").add() == 1
 
 
 async def test_slow_method_blocks_only_its_own_actor(actors):
