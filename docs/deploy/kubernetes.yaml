@@ -24,6 +24,7 @@ data:
 
     [drain]             # together less than terminationGracePeriodSeconds
     notice = 5          # until the Service stops routing to the pod
+    handlers = 5        # for your open calls, before the actors move
     leadership = 5
     actors = 30
     calls = 30

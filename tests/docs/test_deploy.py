@@ -38,7 +38,7 @@ CLOSING = 10
 def grace(config):
     """Return the seconds that a node may take to leave."""
     drain = config.drain
-    return drain.notice + drain.leadership + drain.actors + drain.calls + CLOSING
+    return drain.notice + drain.handlers + drain.leadership + drain.actors + drain.calls + CLOSING
 
 
 # --- the image ---------------------------------------------------------------------------------------

@@ -31,6 +31,8 @@ _SIGNAL_SKEW: Final = 1.0
 """Seconds by which the signals of nodes that are stopped together may differ."""
 _LAST_CALLS: Final = 0.1
 """The share of ``drain.calls`` that is always left for the server's own drain."""
+_DELIVERY: Final = 0.5
+"""Seconds for the response of the last handler to reach its client: two round trips between continents."""
 
 
 class Shutdown:
@@ -41,7 +43,7 @@ class Shutdown:
     peers that are shutting down too, because their ``on_deactivate`` may need its Raft vote or its participants.
     Finally the open calls finish. A step that fails or times out is logged and skipped.
 
-    If no peer can take the actors, the application's calls use part of their time first (:mod:`.running_calls`).
+    Before the actors move, the node may wait for the application's calls (:mod:`.running_calls`).
     """
 
     def __init__(self, parts: NodeParts, server: Server, readiness: Readiness) -> None:
@@ -73,12 +75,12 @@ class Shutdown:
                 if self.jobs:
                     await self._step("jobs", self._server.settings.cleanup_timeout, self._end_jobs)
                 service.is_leaving = True
-                waited, used_by_calls = await self._wait_for_handlers()
+                waited = await self._wait_for_handlers()
                 self._parts.actors.status = NodeStatus.DRAINING
                 for feature in self._parts.features:
                     for step in feature.drain_steps:
                         await self._step(*step)
-                await self._end_actors_and_calls(waited, used_by_calls)
+                await self._end_actors_and_calls(*waited)
         finally:
             self._readiness.enter(Stage.GONE)
 
@@ -88,28 +90,23 @@ class Shutdown:
         return registered.union(filter(members.is_member, members.addresses()))
 
     async def _wait_for_handlers(self) -> tuple[float, float]:
-        """Let the handlers that depend on this node's actors finish.
-
-        Returns the seconds that this took, and those of them that count towards ``drain.calls``. The time until the
-        running actor methods have finished counts towards ``drain.actors``.
-        """
-        calls = self._calls
-        if not calls.may_use_actors():
-            return 0.0, 0.0
-        limits = self._parts.config.drain
+        """Wait for the application's calls. Return the seconds in all, and those in which the server was draining."""
+        limits, started = self._parts.config.drain, anyio.current_time()
         # This leaves the server its reserve, and slow methods at least half of drain.actors.
-        limit = min((1 - _LAST_CALLS) * limits.calls, (limits.actors + limits.calls) / 2)
-        started = anyio.current_time()
-        await self._step("handlers", inf, lambda: calls.wait(limit))
-        ended = min(anyio.current_time(), started + limit)
-        return ended - started, max(0.0, ended - calls.methods_ended_at)
+        available = min((1 - _LAST_CALLS) * limits.calls, (limits.actors + limits.calls) / 2)
+        if self._calls.calls():
+            await self._step("handlers", inf, lambda: self._calls.wait(available))
+        now = anyio.current_time()
+        return now - started, max(0.0, now - self._calls.draining_since)
 
-    async def _end_actors_and_calls(self, waited: float, used_by_calls: float) -> None:
-        """Run the last steps, of whose time the handlers have already used ``waited`` seconds."""
+    async def _end_actors_and_calls(self, waited: float, drained: float) -> None:
+        """Run the last steps. Only the part of the wait that exceeded ``drain.handlers`` counts against them."""
         limits = self._parts.config.drain
-        for_methods = limits.actors + limits.calls / 2 - waited
+        excess = max(0.0, waited - limits.handlers)
+        for_methods = limits.actors + limits.calls / 2 - excess
         for_actors = min(limits.actors, for_methods)
-        end = anyio.current_time() + limits.actors + limits.calls - waited
+        # A peer may use the time for handlers that this node did not need.
+        end = anyio.current_time() + limits.handlers + limits.actors + limits.calls - waited
         reserve = _LAST_CALLS * limits.calls
 
         def left() -> float:
@@ -118,8 +115,8 @@ class Shutdown:
         if not await self._step("actors", for_actors, self._parts.actors.drain):
             await self._step("slow actors", left(), lambda: self._evict(for_methods - for_actors))
         await self._step("peers", left(), self._wait_for_peers)
-        grace = min(limits.calls, left() + reserve)
-        await self._step("calls", inf, lambda: self._calls.finish(grace, limits.calls - used_by_calls))
+        grace = min(limits.calls, left() + reserve, limits.calls - min(excess, drained) + _DELIVERY)
+        await self._step("calls", inf, lambda: self._server.drain(grace))
 
     def abort(self) -> None:
         """Abandon the remaining steps and cancel the open calls. Does not wait."""
@@ -167,8 +164,6 @@ class Shutdown:
         started, features = anyio.current_time(), self._parts.features
         while True:
             statuses = await peer_statuses(self._parts)
-            if NodeStatus.DRAINING in statuses.values():
-                self._calls.waited_for_peer = True
             # The signals of the peers that need this node may be on their way.
             early = anyio.current_time() < started + _SIGNAL_SKEW and any(one.is_needed(statuses) for one in features)
             if not early and NodeStatus.DRAINING not in statuses.values():

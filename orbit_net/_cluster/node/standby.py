@@ -118,6 +118,7 @@ class Standby(Feature):
         self.homes_service = _Deferred(self, is_open and _HOMES_EXPOSED, HomesServiceBase())
         self._building = Lock()
         self._built: TransactionFeature | None = None
+        self._is_used = False
         self._active = Feature()
         self._logs: UnusedLogs | None = None
         self._context: Context | None = None
@@ -126,7 +127,11 @@ class Standby(Feature):
         self._node_tasks: TaskOwner | None = None
 
     def get(self) -> TransactionFeature:
-        """Return the feature, which is open if the node is. Another thread only schedules that on the node's loop."""
+        """Return the feature to the application. It is open if the node is; another thread only schedules that."""
+        self._is_used = True
+        return self._build()
+
+    def _build(self) -> TransactionFeature:
         if (feature := self._built) is None:
             from orbit_net._cluster.node.features.transactions import TransactionFeature  # noqa: PLC0415 - on first use
 
@@ -137,10 +142,10 @@ class Standby(Feature):
         return feature
 
     async def load(self) -> TransactionFeature:
-        """Do what :meth:`get` does, but import in a thread: a stall of the event loop could start an election."""
+        """Return the feature for a request, and import it in a thread: a stall of the loop could start an election."""
         if self._built is None:
             await run_to_completion(import_module, _MODULE)
-        return self.get()
+        return self._build()
 
     def _wake(self) -> None:
         if (context := self._context) is not None and self._built is not None and self._owner.running:
@@ -202,8 +207,8 @@ class Standby(Feature):
 
     @property
     def needs_server(self) -> bool:
-        """Whether transactions are in use."""
-        return self._built is not None
+        """Whether the application uses transactions. An operator's request, such as for a backup, does not count."""
+        return self._is_used
 
     def failure(self) -> OrbitError | None:
         """Return the feature's failure."""

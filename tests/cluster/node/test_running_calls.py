@@ -13,6 +13,8 @@ from orbit_net.errors import OrbitError
 from orbit_net.model import NodeIdConverter
 from orbit_net.node import current_node
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Note
+from orbit_net.proto.orbit.node import ListTransactionsRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.security import ClusterSecret, ClusterSecurity
@@ -188,7 +190,7 @@ async def test_unary_handler_that_checks_for_the_drain_keeps_the_actors_of_a_pla
 
 
 @pytest.mark.parametrize("method", METHODS)
-async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
+async def test_call_that_polls_for_the_drain_does_not_delay_it_by_default(running, method):
     class PollingDesk(Desk):
         async def _handle(self, stream):
             self.started += 1
@@ -196,7 +198,7 @@ async def test_call_that_polls_for_the_drain_does_not_delay_it(running, method):
             await stream.send_message(await stream.recv_message())
 
     desk = PollingDesk()
-    async with running("a", "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
+    async with running("a", "static", services=[desk]) as cluster:
         await start_call(cluster, desk, method, "done", actor=Saving)
         with anyio.fail_after(4):
             await cluster["a"].drain()
@@ -218,7 +220,7 @@ async def test_long_poll_sees_the_drain_in_its_second_check_and_is_not_accepted_
                 await super().call(*arguments)
 
     desk = PollingDesk()
-    async with running("a", "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
+    async with running("a", "static", services=[desk]) as cluster:
         await start_call(cluster, desk, "Unary", "", actor=Saving)
         await cluster["a"].drain()
         assert desk.results == ["1"]
@@ -519,13 +521,55 @@ async def test_actor_whose_getattr_fails_stops_neither_the_node_nor_its_drain(ru
         assert desk.results == ["3"]
 
 
-async def test_stuck_call_gets_no_second_grace_period_beside_a_peer_that_stays(running):
+@pytest.mark.parametrize(("names", "kind", "method"), [("a", "static", "Stream"), ("ab", "etcd", "Unary")])
+async def test_stuck_call_gets_the_configured_wait_and_then_the_grace_period(running, names, kind, method):
     desk = Desk()
-    async with running("ab", "etcd", services=[desk], prepare=with_drain(handlers=30)) as cluster:
-        await start_call(cluster, desk, "Unary", "inf")
-        with anyio.fail_after(cluster["a"].config.drain.calls + 5):
-            await cluster["a"].drain()
+    async with running(names, kind, services=[desk], prepare=with_drain(handlers=20, calls=10)) as cluster:
+        await start_call(cluster, desk, method, "inf")
+        began = anyio.current_time()
+        await cluster["a"].drain()
+        assert anyio.current_time() - began == pytest.approx(30, abs=1)
         assert not desk.results
+
+
+@pytest.mark.parametrize(
+    ("names", "kind", "order"),
+    [
+        ("a", "static", "a"),
+        ("a", "raft", "a"),
+        ("abc", "static", "abc"),
+        ("abc", "static", "cba"),
+        ("abc", "raft", "abc"),
+        ("abc", "raft", "cba"),
+        ("abc", "etcd", "bac"),
+    ],
+)
+async def test_configured_wait_holds_whatever_the_handler_reads_and_the_peers_do(running, names, kind, order):
+    class CheckingDesk(Desk):
+        async def _handle(self, stream):
+            assert not stream.draining
+            await super()._handle(stream)
+
+    desk = CheckingDesk()
+    async with running(names, kind, services=[desk], prepare=with_drain(handlers=5)) as cluster:
+        await start_call(cluster, desk, "Stream", 3, actor=Saving, hosts=names)
+        with anyio.fail_after(5 + cluster["a"].config.drain.leadership):
+            async with anyio.create_task_group() as tasks:
+                for name in order:
+                    tasks.start_soon(cluster[name].drain)
+                    await anyio.sleep(0.5)
+        assert len(desk.results) == 1
+
+
+async def test_two_phase_commit_that_only_an_operator_has_loaded_does_not_change_the_drain(running):
+    desk = Desk()
+    async with running("a", "static", services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 4)
+        async with Channel(cluster.address("a")) as channel:
+            await OperatorServiceStub(channel).list_transactions(ListTransactionsRequest())
+        assert cluster["a"]._standby._built is not None
+        await cluster["a"].drain()
+        assert desk.results == ["2 1"]
 
 
 @pytest.mark.parametrize("kind", ["etcd", "raft"])
@@ -571,7 +615,7 @@ async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(r
 @pytest.mark.parametrize(("names", "actor", "leave_within"), [("a", Counter, 8), ("a", Saving, 8), ("ab", Saving, 3)])
 async def test_endless_stream_neither_prolongs_the_drain_nor_keeps_unsaved_actors(running, names, actor, leave_within):
     desk = Desk()
-    async with running(names, "static", services=[desk], prepare=with_drain(handlers=20)) as cluster:
+    async with running(names, "static", services=[desk]) as cluster:
         await start_call(cluster, desk, "Stream", "inf", actor=actor, hosts=names)
         node = cluster["a"]
         with anyio.fail_after(node.config.drain.calls + 3):

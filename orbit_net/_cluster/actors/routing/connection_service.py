@@ -330,8 +330,6 @@ class NodeService(OrbitConnectionService):
 
         Their queries have a source and no actors. Those that affect routing get the actual status.
         """
-        self.has_waiting_peer = False
-        """Whether a node has sent such a query since then."""
         self.last_peers: set[NodeId] = set()
         """The members at the start of the shutdown. ``authorize`` does not deny their queries once they have left."""
         self.report_reach: ReportReach | None = None
@@ -363,8 +361,6 @@ class NodeService(OrbitConnectionService):
         own_status = self._status()
         if self.is_leaving and own_status is NodeStatus.ACTIVE and source is not None and not activating:
             own_status = NodeStatus.DRAINING
-            if is_waiting_peer:
-                self.has_waiting_peer = True
         info.status = NodeStatusConverter.to_proto(own_status)
         if source is not None and activating and announced is None:
             info.hosted, info.stands_in = self._handover.respond(source, activating, is_member=from_member)

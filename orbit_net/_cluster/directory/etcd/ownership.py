@@ -67,6 +67,8 @@ class Ownership:
     ) -> None:
         self.prefer: Callable[[list[NodeId]], list[NodeId]] = list
         """Narrows the possible hosts of a new actor. It may differ between nodes: the first placement wins."""
+        self.is_stopping = False
+        """Whether this node is draining or has stopped."""
         self._client = client
         self._keys = keys
         self._members = members
@@ -253,8 +255,8 @@ class Ownership:
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
         error = AddressableNotFound(reason)
         # After an etcd outage, a lookup can precede the nodes' registration. That is retryable only for a type that has
-        # been hosted before.
-        error.retryable = reference.addressable_type in self._members.types
+        # been hosted before. A stopping node does not wait, or nodes that stop together would wait for each other.
+        error.retryable = not self.is_stopping and reference.addressable_type in self._members.types
         return error
 
     # --- this node's claims ----------------------------------------------------------------------

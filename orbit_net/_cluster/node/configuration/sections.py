@@ -313,6 +313,6 @@ class DrainLimits(_Section):
     calls: float = key(Span(), "timeout for open calls to finish", 30.0)
     handlers: float = key(
         Span(zero=True),
-        "how long actors that cannot move wait for running handlers; some single nodes allow at least 5 s",
+        "how long the node waits for your open calls before its actors move; a plain single node allows 5 s anyway",
         0.0,
     )
