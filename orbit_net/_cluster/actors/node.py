@@ -76,6 +76,8 @@ class ActorParts:
     service: NodeService
     abandon_link: Callable[[NodeId], None]
     """Closes the link to a peer as if that had failed."""
+    channels: ChannelFactory
+    """Makes channels to peers, with the credentials that the node has loaded."""
     registry: Registry | None = None
     checks_schemas: bool = True
     """False if the store works only once the node is listening, so that its owner makes the check."""
@@ -181,7 +183,7 @@ class ActorNode(Openable):
         self._invoker = Invoker(
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
-        self._parts = ActorParts(self._router, local, self._new_registry, self._service, self._abandon_link)
+        self._parts = ActorParts(self._router, local, self._new_registry, self._service, self._abandon_link, channels)
         local.host_typed = lambda *given: self._parts.durable().register(*given)
         local.reentrant = self._invoker.reentrant
         self._unsubscribe: Callable[[], None] | None = None

@@ -15,6 +15,7 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_cleanup, run_to_completion
 from orbit_net._base.lru import BoundedDict
+from orbit_net._cluster.auth.cluster_security import tls_of
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.core import MEMORY, HomesCore, names, shards_of
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.homes.core import View
     from orbit_net._cluster.wal import RecordLog
+    from orbit_net._rpc.transport.security.credentials import Credentials
     from orbit_net.client import Channel, TransportConfig
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.security import ClusterSecurity
@@ -82,6 +84,7 @@ class HomeDirectory:
         folder: str | PathLike[str] | None,
         security: ClusterSecurity | None,
         transport: TransportConfig | None = None,
+        tls: Credentials | None = None,
     ) -> None:
         self.node_id = node
         self.core = HomesCore(node, {node, *peers}, MEMORY, Record(), joins=joins)
@@ -93,7 +96,7 @@ class HomeDirectory:
         settings = noticing_silence(ChannelSettings(), PeerKind.NODE, transport)
         if security is not None:
             settings = security.introduced(node, settings)
-        self.channels = ChannelFactory(settings=settings, tls=None if security is None else security.tls)
+        self.channels = ChannelFactory(settings=settings, tls=tls_of(security, tls))
         self._types: set[str] = set()
         self._writing = anyio.Lock()
         self._changed = Signal()

@@ -247,7 +247,9 @@ def etcd_arguments(config: NodeConfig, address: str, members: Members | None = N
             endpoints.others = members.other_addresses
         if security is not None:
             tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
-    return {"endpoints": endpoints, "user": settings.user, "password": settings.password, "tls": tls, "settings": etcd}
+    loaded = None if members is None else members.directory_tls
+    login = {"user": settings.user, "password": settings.password}
+    return {"endpoints": endpoints, **login, "tls": loaded or tls, "settings": etcd}
 
 
 def _hosting(capabilities: NodeCapabilities, types: tuple[str, ...]) -> NodeCapabilities:

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.directory.etcd.settings import OwnMember
     from orbit_net._cluster.node.configuration.config import NodeConfig
+    from orbit_net._rpc.transport.security.credentials import Credentials
 
 
 class Members:
@@ -33,6 +34,8 @@ class Members:
         """Returns why a member must not be removed, if it must not."""
         self.own: OwnMember | None = None
         """This node's member of the key space, if it has one."""
+        self.directory_tls: Credentials | None = None
+        """The loaded credentials for etcd or the key space. A client that is created later must not read the files."""
 
     def addresses(self) -> dict[NodeId, str]:
         """Return the nodes of the cluster, this one included, and their current addresses.

@@ -8,10 +8,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import anyio
 
 from orbit_net._base.aio.gather import gather
-from orbit_net._cluster.actors.settings import secured
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.store.rules import StoreClaim
-from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.proto.orbit.node import GetReportRequest, GetReportResponse, StoreReport
@@ -84,18 +82,13 @@ async def peer_stores(parts: NodeParts) -> dict[str, StoreClaim | None]:
 
 def peer_channels(parts: NodeParts) -> CallChannels:
     """Return channels that stay connected between queries, to be used with ``async with``."""
-    return CallChannels(_factory(parts))
-
-
-def _factory(parts: NodeParts) -> ChannelFactory:
-    settings, tls = secured(parts.actors.settings, None, parts.config.security, parts.node_id)
-    return ChannelFactory(tls=tls, settings=settings.channel_settings())
+    return CallChannels(parts.actor_parts.channels)
 
 
 async def _from_peers(
     parts: NodeParts, call: Callable[[Channel], Awaitable[Result]], kept: CallChannels | None = None
 ) -> dict[NodeId, Result]:
-    factory = _factory(parts)
+    factory = parts.actor_parts.channels
     targets = {info.id: info.target for info in parts.directory.nodes}
     targets |= parts.members.addresses()
     targets.pop(parts.node_id, None)

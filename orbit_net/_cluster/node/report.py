@@ -124,7 +124,7 @@ def report_of(parts: NodeParts, readiness: Readiness, links: LinkStates, *, upti
 
 def progress_of(parts: NodeParts, readiness: Readiness) -> GetReportResponse:
     """Return the part of the report that the other members depend on: the phase, and the position in Raft."""
-    of_features = GetReportResponse()
+    of_features = GetReportResponse(transactions=TransactionReport())
     for feature in parts.features:
         feature.report(of_features)
     own = parts.node_id

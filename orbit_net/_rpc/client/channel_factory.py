@@ -37,7 +37,7 @@ class ChannelFactory:
     def __init__(
         self,
         *,
-        tls: TlsConfig | SSLContext | None = None,
+        tls: TlsConfig | SSLContext | Credentials | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         connector: Callable[[str], Awaitable[ByteStream]] | None = None,
         size_setting: str | None = None,
@@ -45,7 +45,8 @@ class ChannelFactory:
     ) -> None:
         compose(interceptors, OutgoingCall.send)
         check_interceptors(interceptors, "client")
-        self._credentials = None if tls is None else credentials_of(tls)
+        self.loaded = tls if tls is None or isinstance(tls, Credentials) else credentials_of(tls)
+        """The credentials of ``tls``. Another factory may share them, and then reads no file."""
         self._public: Credentials | None = None
         self.interceptors = interceptors
         self._connector = connector
@@ -73,7 +74,7 @@ class ChannelFactory:
 
     def credentials(self, target: str) -> Credentials | None:
         """Return the TLS credentials for ``target``. Raises :class:`ConfigurationError` for a conflict."""
-        chosen = tls_for(target, self._credentials)
+        chosen = tls_for(target, self.loaded)
         if not isinstance(chosen, TlsConfig):
             return chosen
         # https:// without a TLS config uses the system's CAs, which are slow to load.
@@ -83,8 +84,8 @@ class ChannelFactory:
 
     async def watch(self) -> None:
         """Watch the certificate files until cancelled. Returns immediately without TLS."""
-        if self._credentials is not None:
-            await self._credentials.watch()
+        if self.loaded is not None:
+            await self.loaded.watch()
 
     def __repr__(self) -> str:
-        return f"<ChannelFactory {'in plain text' if self._credentials is None else repr(self._credentials.config)}>"
+        return f"<ChannelFactory {'in plain text' if self.loaded is None else repr(self.loaded.config)}>"

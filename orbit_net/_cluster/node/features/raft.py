@@ -102,12 +102,12 @@ class RaftFeature(Feature):
         """Whether the leader had this node as a member when it was last queried, and the node's own log did not."""
 
     def _new_keyspace(self, keys: Keyspace, operators: OperatorService) -> KeyspaceServer:
-        parts, state = self._parts, state_keys(self._parts.config)
+        parts, state, members = self._parts, state_keys(self._parts.config), ProvenMembers(self._parts)
 
         def may_access_state(peer: Peer) -> bool:
             """The state store's keys are ordinary keys until they are needed."""
             is_needed = parts.store.is_needed or keys.versions.get(state.format) is not None
-            return not is_needed or operators.is_operator(peer)
+            return not is_needed or operators.is_operator(peer) or members.find(peer) is not None
 
         server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers), transport=parts.config.transport)
         parts.members.own = server._route  # noqa: SLF001 - not public

@@ -30,9 +30,8 @@ _TIMEOUT: Final = 5.0
 _QUORUM_TIMEOUT: Final = 1.0
 """The most seconds that the check of the quorum may delay a drain."""
 _RETRY: Final = 0.1
-_TRANSIENT: Final = frozenset(
-    {Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.CANCELLED, Status.RESOURCE_EXHAUSTED}
-)
+_DENIALS: Final = frozenset({Status.PERMISSION_DENIED, Status.UNAUTHENTICATED, Status.UNIMPLEMENTED})
+"""A member that answers so is running, but gives no report. Any other error says nothing about its log."""
 _ROUND: Final = 2.0
 """Seconds within which a node must apply the leader's log to count as caught up."""
 _MAX_LAG: Final = 10.0
@@ -220,7 +219,7 @@ class RaftProbe:
                     if (report.node_id, report.namespace) == (node.key, node.namespace):
                         return report
             except OrbitError as error:
-                if isinstance(error, RpcError) and error.status not in _TRANSIENT:
+                if isinstance(error, RpcError) and error.status in _DENIALS:
                     raise
             self.channels.drop(target)  # the next attempt connects without a backoff
         return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
@@ -49,6 +49,7 @@ class TransactionFeature(Feature):
         folder = None if config.folder is None else Path(config.folder, "transactions")
         self._logs = None if folder is None else (DiskLog(folder / "decisions"), DiskVoteLog(folder / "votes"))
         decisions, votes = self._logs or (None, None)
+        tls: Any = parts.actor_parts.channels.loaded  # the node may be running, and its files half renewed
         self.homes = HomeDirectory(
             parts.node_id,
             members.peers,
@@ -57,6 +58,7 @@ class TransactionFeature(Feature):
             folder=config.folder,
             security=security,
             transport=config.transport,
+            tls=tls,
         )
         self.node = TransactionNode(
             parts.node_id,
@@ -66,6 +68,7 @@ class TransactionFeature(Feature):
             config=config.transactions,
             participant_config=config.participants,
             transport=config.transport,
+            tls=tls,
             security=security,
         )
         self.node.service._started = created  # noqa: SLF001 - its health check reports the node's uptime

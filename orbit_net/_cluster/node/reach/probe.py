@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._cluster.actors.settings import secured
 from orbit_net._cluster.auth.cluster_secret import SecretMismatch
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.reach.evidence import Failure, Fault
@@ -56,9 +55,9 @@ class Dialing:
     """The connections that the probes of a node share. Open ``channels`` first."""
 
     def __init__(self, parts: NodeParts) -> None:
-        links, tls = secured(parts.actors.settings, None, parts.config.security, parts.node_id)
+        links = parts.actors.settings
         settings = replace(links.channel_settings(), connect_timeout=_HANDSHAKE_TIMEOUT, backoff=_BACKOFF)
-        self._factory = ChannelFactory(tls=tls, settings=settings)
+        self._factory = ChannelFactory(tls=parts.actor_parts.channels.loaded, settings=settings)
         self.channels = CallChannels(self._factory)
         # Not a plain socket: it must take the same proxy as a channel, and outlast a DNS outage as a channel does.
         tcp_settings = replace(settings, connect_timeout=_TIMEOUT)
