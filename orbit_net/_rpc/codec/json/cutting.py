@@ -18,9 +18,10 @@ list.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple
+from itertools import islice, pairwise
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._rpc.codec.betterproto_messages import is_betterproto, own_field_name
 from orbit_net._rpc.codec.foreign import foreign_name
@@ -28,6 +29,9 @@ from orbit_net._rpc.codec.json.values import Invalid
 from orbit_net._rpc.codec.merging.buf import BufMerging
 from orbit_net._rpc.codec.parsers import has_no_hooks, library_of
 from orbit_net._rpc.codec.steps import PIECE, Steps
+
+if TYPE_CHECKING:
+    from orbit_net._rpc.codec.json.scanner import Long
 
 Convert = Callable[[Any], Any]
 """Returns what a JSON value becomes at one path of the message. Raises :class:`Invalid`."""
@@ -44,6 +48,8 @@ _JSON_HOOKS: Final = (
 """The methods of a betterproto class that converting calls, besides those of parsing."""
 _DEEPEST: Final = 16
 """The levels of arrays and objects that are cut. Each repeats its path, so the cost grows with their square."""
+_MAX_ITEMS: Final = PIECE // 12 + 1
+"""The items in one piece. An item costs the same however short its text is: even ``{}`` becomes a message."""
 
 
 class _Field(NamedTuple):
@@ -53,8 +59,8 @@ class _Field(NamedTuple):
     slot: str
 
 
-def converter_steps(cls: Any, convert: Convert, value: Any, long: Collection[int]) -> Steps:
-    """Return ``convert(value)``, a ``cls``. ``long`` has the ``id`` of each array or object of more than a piece."""
+def converter_steps(cls: Any, convert: Convert, value: Any, long: Mapping[int, Long] | None) -> Steps:
+    """Return ``convert(value)``, a ``cls``. ``long`` has each array or object of more than a piece, by its ``id``."""
     if long and isinstance(value, (list, dict)) and _supports(cls):
         return (yield from _long_value(convert, value, long, 0))
     return convert(value)
@@ -67,14 +73,16 @@ def _supports(cls: Any) -> bool:
     return library_of(cls.from_json) == library_of(cls.__init__) == "protobuf" and BufMerging.supports(cls)
 
 
-def _long_value(convert: Convert, value: Any, long: Collection[int], depth: int) -> Steps:
+def _long_value(convert: Convert, value: Any, long: Mapping[int, Long], depth: int, result: Any = None) -> Steps:
+    """Return ``convert(value)``. ``result`` is what the emptied value has become, if the caller has converted that."""
     yield
     if depth >= _DEEPEST:
         return convert(value)
-    try:
-        result = convert(type(value)())
-    except Invalid:
-        return convert(value)
+    if result is None:
+        try:
+            result = convert(type(value)())
+        except Invalid:
+            return convert(value)
     items = _items_of(result)
     if isinstance(items, type(value)):
         yield from _fill(items, lambda piece: _items_of(convert(piece)), value, long, depth + 1)
@@ -103,37 +111,56 @@ def _is_ordinary_message(cls: Any) -> bool:
     return bool(name) and name != "google.protobuf.Any"
 
 
-def _fill(items: Any, convert: Convert, value: Any, long: Collection[int], depth: int) -> Steps:
+def _fill(items: Any, convert: Convert, value: Any, long: Mapping[int, Long], depth: int) -> Steps:
     """Add the elements of an array to a list, or those of an object to a dict."""
+    if isinstance(value, list):
+        return _fill_list(items, convert, value, long, depth)
+    return _fill_dict(items, convert, value, long, depth)
+
+
+def _fill_list(items: Any, convert: Convert, value: list[Any], long: Mapping[int, Long], depth: int) -> Steps:
+    probes: dict[type, Any] = {}
+    for piece in _pieces(value, long):
+        yield
+        first = piece[0]
+        if len(piece) > 1 or id(first) not in long:
+            items.extend(convert(piece))
+            continue
+        kind = type(first)
+        emptied = probes[kind] if kind in probes else _probe(convert, [kind()])
+        # A failure, or the class of an ordinary message, is the same for all elements. Any other result is filled.
+        if not emptied or _is_reusable(emptied[0]):
+            probes[kind] = emptied
+        if emptied:
+            items.append((yield from _long_value(partial(_convert_element, convert), first, long, depth, emptied[0])))
+        else:
+            items.extend(convert(piece))
+
+
+def _is_reusable(result: Any) -> bool:
+    return _items_of(result) is result and _is_ordinary_message(type(result))
+
+
+def _fill_dict(items: Any, convert: Convert, value: dict[str, Any], long: Mapping[int, Long], depth: int) -> Steps:
     for keys in _pieces(value, long):
         yield
         first = keys[0]
-        is_long = id(value[first]) in long
-        if isinstance(value, list) and is_long and _probe(convert, [type(value[first])()]):
-            items.append((yield from _long_value(partial(_convert_element, convert), value[first], long, depth)))
-        elif isinstance(value, list):
-            items.extend(convert([value[index] for index in keys]))
-        elif is_long and (entry := _probe(convert, {first: type(value[first])()})):
-            [key] = entry
-            items[key] = yield from _long_value(partial(_convert_entry, convert, first), value[first], long, depth)
+        inner = value[first]
+        if len(keys) == 1 and id(inner) in long and (entry := _probe(convert, {first: type(inner)()})):
+            [(key, emptied)] = entry.items()
+            items[key] = yield from _long_value(partial(_convert_entry, convert, first), inner, long, depth, emptied)
         else:
             items.update(convert({key: value[key] for key in keys}))
 
 
-def _pieces(value: Any, long: Collection[int]) -> Iterator[list[Any]]:
-    """Yield the indexes or keys of each piece of an array or object. A long element is a piece of its own."""
-    keys: list[Any] = []
-    total = 0
-    for key in range(len(value)) if isinstance(value, list) else value:
-        size = PIECE if id(value[key]) in long else len(repr((key, value[key])))
-        if keys and total + size > PIECE:
-            yield keys
-            keys = []
-            total = 0
-        keys.append(key)
-        total += size
-    if keys:
-        yield keys
+def _pieces(value: Any, long: Mapping[int, Long]) -> Iterator[list[Any]]:
+    """Yield the elements of an array or the keys of an object, piece by piece."""
+    cuts = long[id(value)].cuts if id(value) in long else []
+    rest = iter(value)
+    for start, stop in pairwise([0, *cuts, len(value)]):
+        for index in range(start, stop, _MAX_ITEMS):
+            if piece := list(islice(rest, min(_MAX_ITEMS, stop - index))):
+                yield piece
 
 
 def _probe(convert: Convert, emptied: Any) -> Any:
@@ -144,7 +171,7 @@ def _probe(convert: Convert, emptied: Any) -> Any:
         return None
 
 
-def _message(cls: Any, convert: Convert, value: dict[str, Any], long: Collection[int], depth: int) -> Steps:
+def _message(cls: Any, convert: Convert, value: dict[str, Any], long: Mapping[int, Long], depth: int) -> Steps:
     fields = {}
     for key, inner in value.items():
         yield
@@ -161,7 +188,8 @@ def _message(cls: Any, convert: Convert, value: dict[str, Any], long: Collection
             yield from _long_value(partial(_convert_field, convert, key, field), value[key], long, depth)
         raise
     for key, field in cut.items():
-        content = yield from _long_value(partial(_convert_field, convert, key, field), value[key], long, depth)
+        emptied = _field_of(message, field)
+        content = yield from _long_value(partial(_convert_field, convert, key, field), value[key], long, depth, emptied)
         if isinstance(field.handle, str):
             setattr(message, field.handle, content)
         else:
@@ -194,7 +222,10 @@ def _convert_entry(convert: Convert, key: str, piece: Any) -> Any:
 
 
 def _convert_field(convert: Convert, key: str, field: _Field, piece: Any) -> Any:
-    message = convert({key: piece})
+    return _field_of(convert({key: piece}), field)
+
+
+def _field_of(message: Any, field: _Field) -> Any:
     if isinstance(field.handle, str):
         return getattr(message, field.handle, None)
     return message[field.handle]
