@@ -75,6 +75,7 @@ class Cluster:
     """
 
     election = "election_timeout = [0.5, 1.0]"
+    client_options = ConnectionOptions(plaintext=True)
 
     def __init__(self, folder: Path, directory: str = "raft", *, application: str = "app:new_node", lease: int = 3):
         self.folder = folder
@@ -95,6 +96,14 @@ class Cluster:
 
     def address(self, name: str) -> str:
         return f"{self.net}.{self._hosts[name]}:{PORT}"
+
+    def client_channel(self, name: str) -> Channel:
+        """Return a channel to a node, with the credentials of a client."""
+        return Channel(self.address(name))
+
+    def operator_channel(self, name: str) -> Channel:
+        """Return a channel to a node, with the credentials of an operator."""
+        return Channel(self.address(name))
 
     def move(self, name: str) -> None:
         """Give a stopped node another address, for the files and commands that follow."""
@@ -167,7 +176,7 @@ class Cluster:
     async def report(self, name: str) -> GetReportResponse | None:
         """Return a node's report; None if it does not answer."""
         try:
-            async with Channel(self.address(name)) as channel:
+            async with self.client_channel(name) as channel:
                 return await OperatorServiceStub(channel).get_report(GetReportRequest(), timeout=2)
         except RpcError:
             return None
@@ -215,7 +224,7 @@ class Cluster:
         deadline = anyio.current_time() + PATIENCE
         while True:
             try:
-                async with Channel(self.address(name)) as channel:
+                async with self.operator_channel(name) as channel:
                     await call(channel)
             except RpcError:
                 if anyio.current_time() > deadline:
@@ -224,8 +233,8 @@ class Cluster:
             else:
                 return
 
-    def _any_address(self) -> str:
-        return self.address(random.choice(self.running or ["a"]))
+    def _any_node(self) -> str:
+        return random.choice(self.running or ["a"])
 
     async def invoke(self, method: str, *arguments: Any) -> Any:
         """Invoke any clerk through any node, once."""
@@ -233,20 +242,18 @@ class Cluster:
         with anyio.fail_after(_CALL):
             invocation = Invocation(clerk, method, json.dumps(arguments))
             try:
-                answer = await invoke._ask(
-                    self._any_address(), ConnectionOptions(plaintext=True), invocation, "a result"
-                )
+                answer = await invoke._ask(self.address(self._any_node()), self.client_options, invocation, "a result")
             except ExceptionGroup as group:  # from the command's task group, which has one task that can fail
                 raise group.exceptions[0] from None
             return invoke._value(answer)
 
     async def put(self, key: bytes) -> None:
-        async with Channel(self._any_address()) as channel:
+        async with self.client_channel(self._any_node()) as channel:
             await KvStub(channel).put(PutRequest(key=key, value=key), timeout=_CALL)
 
     async def keys(self, prefix: bytes) -> tuple[set[bytes], int]:
         """Return the keys below a prefix that ends with a slash, and the revision."""
-        async with Channel(self._any_address()) as channel:
+        async with self.client_channel(self._any_node()) as channel:
             found = await KvStub(channel).range(RangeRequest(key=prefix, range_end=prefix[:-1] + b"0"), timeout=_CALL)
         assert all(pair.value == pair.key for pair in found.kvs)
         return {pair.key for pair in found.kvs}, found.header.revision

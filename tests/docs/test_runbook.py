@@ -1,4 +1,7 @@
-"""Each procedure of the runbook and of two-phase commit, run by the pages' commands against processes under load."""
+"""Each procedure of the runbook and of two-phase commit, run by the pages' commands against processes under load.
+
+On one machine, a node trusts every caller unless it is told not to. So the clusters are secured, except in one run.
+"""
 
 import json
 import os
@@ -13,11 +16,11 @@ from administration.ledger import Ledger, accounts_on
 from administration.random_run import resolve_in_doubt
 
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
-from orbit_net.client import Channel
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionMessageRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.transactions import Prepare, TransactionId, TransactionOperation
+from support.secured_cluster import SecuredCluster
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -99,8 +102,8 @@ class Operator:
 
 
 @asynccontextmanager
-async def operating(folder):
-    with Cluster(folder) as cluster:
+async def operating(cluster):
+    with cluster:
         cluster.configure("abc", "abc")
         cluster.start("abc")
         await cluster.wait_healthy("abc")
@@ -114,8 +117,9 @@ async def operating(folder):
         await ledger.verify()
 
 
-async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_path):
-    async with operating(tmp_path) as operator:
+@pytest.mark.parametrize("kind", [SecuredCluster, Cluster], ids=["secured", "open"])
+async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_path, kind):
+    async with operating(kind(tmp_path)) as operator:
         cluster, ledger = operator.cluster, operator.ledger
         async with operator.section("Where state is stored"):
             assert "shard b, node b, log " in await operator.next()
@@ -170,7 +174,7 @@ async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_p
 
 
 async def test_runbook_recovers_from_a_lost_disk_and_a_lost_majority(tmp_path):
-    async with operating(tmp_path) as operator:
+    async with operating(SecuredCluster(tmp_path)) as operator:
         cluster, ledger = operator.cluster, operator.ledger
         saved_at = await operator.back_up()
 
@@ -204,31 +208,28 @@ async def test_runbook_recovers_from_a_lost_disk_and_a_lost_majority(tmp_path):
 
 
 async def test_runbook_removes_a_dead_node_and_resolves_its_transaction(tmp_path):
-    async with operating(tmp_path) as operator:
+    async with operating(SecuredCluster(tmp_path)) as operator:
         cluster, ledger = operator.cluster, operator.ledger
         saved_at = await operator.back_up()
 
-        async with operator.section("Remove a node that is gone", "A shard on a node that is gone"):
+        async with operator.section(
+            "Remove a node that is gone", "A shard on a node that is gone", "Resolve transactions in doubt"
+        ):
             lost = await operator.accounts_on("c")
             cluster.kill("c")
+            await prepare_for_lost_coordinator(cluster, "c")  # only a member may send that
             ledger.forgive(lost, saved_at)
             with pytest.raises(CommandFailed, match="--accept-loss"):
                 await operator.next()
             await operator.next()
-            await resolve_in_doubt(cluster, "c")
-
-        async with operator.section("Resolve transactions in doubt"):
-            await prepare_for_lost_coordinator(cluster.address("a"), "c")
             assert "Book/stuck" in await operator.next()
             assert (await operator.next()).splitlines() == ["a: prepared", "b: unknown", "c: no answer"]
             assert "is aborted for Book/stuck" in await operator.next()
+            await resolve_in_doubt(cluster, "c")
 
 
 async def test_runbook_backup_works_after_each_node_loss_in_a_cluster_without_2pc(tmp_path):
-    (tmp_path / "plain.py").write_text(
-        "from orbit_net.node import OrbitNode\nnew_node = lambda c: OrbitNode(c)\n", "utf-8"
-    )
-    with Cluster(tmp_path, application="plain:new_node") as cluster:
+    with SecuredCluster(tmp_path, participants=False) as cluster:
         operator = Operator(cluster, None)
 
         async def back_up():
@@ -261,7 +262,7 @@ async def test_runbook_backup_works_after_each_node_loss_in_a_cluster_without_2p
         await back_up()
 
 
-async def prepare_for_lost_coordinator(address, coordinator):
+async def prepare_for_lost_coordinator(cluster, coordinator):
     identity = TransactionId("3f2a0000-0000-4000-8000-000000000000", NodeId(coordinator), 1)
     prepare = Prepare(identity, (TransactionOperation("1", book("stuck"), "enter", 1),))
     request = TransactionMessageRequest(
@@ -271,11 +272,11 @@ async def prepare_for_lost_coordinator(address, coordinator):
         message=TransactionMessageConverter.to_proto(prepare),
         inline_reply=True,
     )
-    async with Channel(address) as channel:
+    async with cluster.operator_channel("a", sender=coordinator) as channel:
         assert (await TransactionServiceStub(channel).send_transaction_message(request, timeout=HANG)).success
 
 
 def test_every_runbook_section_with_commands_has_a_test():
     source = Path(__file__).read_text("utf-8")
-    run = "".join(re.findall(r"\.section\((.+)\):", source))
+    run = "".join(re.findall(r"\.section\(([^)]+)\):", source))
     assert [title for title, commands in SECTIONS.items() if commands and f'"{title}"' not in run] == []
