@@ -107,6 +107,9 @@ async def elections(caplog):
         other = next(member for member in members if member is not leader)
         await until(lambda: other.consensus.get_leader() == leader.consensus.node_id)
         await leader.consensus.transfer_leadership(other.consensus.node_id)
+        await until(lambda: all(member.consensus.get_leader() == other.consensus.node_id for member in members))
+        await other.consensus.aclose()
+        await until(lambda: found(caplog, "leader lost"))
     nodes = [NodeId("a"), NodeId("b")]
     async with RaftConsensus(nodes[0], nodes) as consensus:
         transport = GrpcRaftTransport(nodes[0], {nodes[1]: f"127.0.0.1:{free_ports(1)[0]}"})

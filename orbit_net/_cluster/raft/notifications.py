@@ -39,9 +39,19 @@ class LeaderChangeLog:
         self._stood = 0
         self._standing = LogRateLimiter(OUTAGE)
 
-    def update(self, role: Role, term: int, leader: NodeId | None, now: float, *, is_voter: bool = True) -> None:
+    def update(
+        self,
+        role: Role,
+        term: int,
+        leader: NodeId | None,
+        now: float,
+        *,
+        is_voter: bool = True,
+        is_transfer: bool = False,
+    ) -> None:
         """Log an election or a new leader at INFO, and a voter's lost leader at WARNING.
 
+        With ``is_transfer``, the last leader has requested the election of ``term``, so it was not lost.
         Repeated elections without a winner are logged once a minute.
         """
         if role is Role.CANDIDATE and term != self._stood:
@@ -59,7 +69,7 @@ class LeaderChangeLog:
         elif former is not None and str(former) == self._name:
             extra = {"node": self._name, "term": before}
             _log.info("%s stepped down as leader of term %d", self._name, before, extra=extra)
-        elif former is not None:
+        elif former is not None and not (is_transfer and term == before + 1):
             extra = {"node": self._name, "leader": str(former), "term": before}
             level = logging.WARNING if is_voter else logging.INFO
             _log.log(level, "%s lost contact with %s, the leader of term %d", self._name, former, before, extra=extra)
@@ -186,9 +196,10 @@ class StateChangePublisher:
         self._eligibility.update(core)
         if not driver.stopped:
             router.update_addresses(membership.addresses)
-            self._leaders.update(
-                core.role, core.term, leader, anyio.current_time(), is_voter=core.id in core.log.voters
-            )
+            is_voter = core.id in core.log.voters
+            is_transfer = core._transfer.explains(core.term, core.vote)  # noqa: SLF001
+            now = anyio.current_time()
+            self._leaders.update(core.role, core.term, leader, now, is_voter=is_voter, is_transfer=is_transfer)
         self._notify_handlers(driver)
         for listener in self.listeners:
             listener()

@@ -169,6 +169,19 @@ async def test_transfer_leadership_makes_the_leader_step_down():
         await cluster.leader()
 
 
+async def test_only_a_leader_that_fails_is_logged_as_lost_and_not_one_that_transfers(caplog):
+    async with running() as cluster:
+        leader = await cluster.leader()
+        await leader.kv.put("x", 1)
+        target = next(m for m in cluster if m is not leader)
+        caplog.clear()
+        await leader.consensus.transfer_leadership(target.consensus.node_id)
+        await until(lambda: all(m.consensus.get_leader() == target.consensus.node_id for m in cluster))
+        assert "lost contact" not in caplog.text
+        await target.consensus.aclose()
+        await until(lambda: "lost contact" in caplog.text)
+
+
 class Listener(RaftEventHandler):
     """Keeps what it is told; raises each time, which must not matter."""
 

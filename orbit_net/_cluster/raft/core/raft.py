@@ -82,6 +82,10 @@ class LeadershipTransfer:
         """Return whether ``request`` comes from the announced transferee."""
         return request.transfer and self._transferee == (request.term - 1, request.sender)
 
+    def explains(self, term: int, vote: str | None) -> bool:
+        """Return whether the election of ``term``, in which the node has cast ``vote``, is the announced one."""
+        return self._transferee == (term - 1, vote)
+
     def __repr__(self) -> str:
         return f"<LeadershipTransfer to {self._transferee[1] or 'none'} after term {self._transferee[0]}>"
 
