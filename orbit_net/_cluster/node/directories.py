@@ -245,6 +245,7 @@ def etcd_arguments(config: NodeConfig, address: str, members: Members | None = N
             endpoints = LocalFirst((address,))
             endpoints.member = members.own
             endpoints.others = members.other_addresses
+            endpoints.is_outside = members.is_outside
         if security is not None:
             tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
     loaded = None if members is None else members.directory_tls

@@ -53,10 +53,14 @@ class Members:
         """Return the addresses of the other members; of all known nodes if this one is none, as its log may be old."""
         addresses = self.addresses()
         del addresses[self._node_id]
-        agreed = self.agreed()
-        if str(self._node_id) not in agreed:
+        if self.is_outside():
             return list(addresses.values())
+        agreed = self.agreed()
         return [address for node, address in addresses.items() if str(node) in agreed]
+
+    def is_outside(self) -> bool:
+        """Return whether this node is missing from the agreed members."""
+        return str(self._node_id) not in self.agreed()
 
     def is_member(self, node: NodeId) -> bool:
         """Return whether a node belongs to the cluster.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.auth.member_gate import check_authorized, is_member, operator_requirement
 from orbit_net._cluster.auth.member_gate import is_local as _is_local
+from orbit_net._cluster.node.clock_check import CALLER_TIME, clock_warnings
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import PROGRESS_ONLY
 from orbit_net._cluster.node.report import progress_of, report_of
@@ -94,9 +95,12 @@ class OperatorService(OperatorServiceBase):
         if PROGRESS_ONLY in call.metadata and self._members.find(call.peer) is not None:
             return progress_of(self._parts, self._readiness)
         self.check(changes=False)
+        of_clock = clock_warnings(call.metadata.get(CALLER_TIME), time.time())  # before any wait
         if request.refresh:
             await refresh_schemas(self._parts)
-        return report_of(self._parts, self._readiness, self._links, uptime=time.monotonic() - self._began)
+        report = report_of(self._parts, self._readiness, self._links, uptime=time.monotonic() - self._began)
+        report.warnings += of_clock
+        return report
 
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
         """List the transactions that have not ended here."""

@@ -91,3 +91,5 @@ class LocalFirst(tuple[str, ...]):
     """The member behind the first endpoint, if it is in this process."""
     others: Callable[[], list[str]] | None = None
     """Returns the current addresses of the other members, which replace all endpoints but the first."""
+    is_outside: Callable[[], bool] | None = None
+    """Returns whether the node is not a member, because it waits to be added or was removed."""

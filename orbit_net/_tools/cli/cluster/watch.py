@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._cluster.node.clock_check import CALLER_TIME
 from orbit_net._tools.cli.connection import with_tls_hint
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.proto.orbit.node import GetReportRequest, ListTransactionsRequest
@@ -54,7 +57,7 @@ class ClusterWatch:
         self._open_channel = open_channel
         self._interval = interval
         self._patience = patience
-        self._metadata = metadata
+        self._metadata = list(metadata.items() if isinstance(metadata, Mapping) else metadata or ())
         self._channels = {target: open_channel(target) for target in census.targets}
         self._asked: set[str] = set()
 
@@ -91,7 +94,8 @@ class ClusterWatch:
 
     async def _ask_once(self, target: str, stub: OperatorServiceStub) -> None:
         try:
-            report = await stub.get_report(GetReportRequest(refresh=True), timeout=self._patience)
+            metadata = [*self._metadata, (CALLER_TIME, f"{time.time():.0f}")]
+            report = await stub.get_report(GetReportRequest(refresh=True), timeout=self._patience, metadata=metadata)
         except RpcError as error:
             reason = _STATUSES.get(error.status) or error.message or error.status.name
             self.census.miss(target, with_tls_hint(reason), anyio.current_time())
