@@ -53,14 +53,10 @@ class RecurringTime:
                 self._sleeps += 1
             self._was_quiet = True
             return seconds
-        recurs = self._last_pause > 0 and now - seconds <= self._recurs_until
         recurring = 0.0
-        if self._sleeps:
-            self._sleeps = self._sleeps // 2 if recurs else self._sleeps
-        elif seconds <= 2 * BUDGET:  # its share delays no heartbeat by much
-            recurring = seconds
-        elif recurs:
-            recurring = min(seconds, 2 * self._last_pause)
+        if self._last_pause and now - seconds <= self._recurs_until:
+            recurring = 0.0 if self._sleeps else min(seconds, 2 * self._last_pause)
+            self._sleeps //= 2
         self._was_quiet = False
         self._last_pause = seconds
         # If the next pause starts later than this, queued work has had more than its share anyway.
