@@ -244,8 +244,11 @@ def marks_of(actor_class: type) -> Marks:
 
 def _constructor(actor_class: type) -> Callable[[AddressableReference], Any]:
     """Return a function that calls the class with an actor's reference, unless it takes no arguments."""
-    with suppress(ValueError):  # a subclass of a built-in type may have no signature
-        if not inspect.signature(actor_class).parameters:
+    # A subclass of a built-in type may have no signature, and Python 3.14 evaluates the annotations of one.
+    with suppress(ValueError, NameError):
+        # The decorator of a plain actor's constructor may take the reference itself.
+        is_decorated = hasattr(inspect.getattr_static(actor_class, "__init__"), "__wrapped__")
+        if not inspect.signature(actor_class).parameters and (is_typed(actor_class) or not is_decorated):
             return lambda _: actor_class()
     return actor_class
 

@@ -1,6 +1,7 @@
 """ActorServer: activation, turn order, limits, deactivation and shutdown."""
 
 import math
+from functools import wraps
 
 import anyio
 import pytest
@@ -104,6 +105,24 @@ async def test_class_whose_constructor_takes_no_arguments_can_be_invoked():
         node.register(Counter)
         await node.wait_ready()
         assert await node.actors.proxy(Counter, "one").add() == 1
+
+
+async def test_decorated_constructor_gets_the_reference():
+    def with_reference(constructor):
+        return wraps(constructor)(lambda self, reference: setattr(self, "reference", reference))
+
+    class Named:
+        @with_reference
+        def __init__(self):
+            pass
+
+        async def key(self):
+            return self.reference.key.key
+
+    async with OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"})) as node:
+        node.register(Named)
+        await node.wait_ready()
+        assert await node.actors.proxy(Named, "one").key() == "one"
 
 
 async def test_slow_method_blocks_only_its_own_actor(actors):
