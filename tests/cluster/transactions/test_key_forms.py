@@ -91,7 +91,7 @@ async def test_program_with_one_form_needs_few_requests_and_only_for_first_uses(
         for _ in range(2):
             await run_transaction(world.nodes["app"], changes)
             totals.append(len(queries))
-        assert 0 < totals[0] == totals[1] <= 12
+        assert 0 < totals[0] == totals[1] < len(changes) / 2
     assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 

@@ -141,6 +141,7 @@ async def test_second_prepare_with_other_operations_gets_a_no_and_a_duplicate_a_
             votes = [(await sender.send_message(CHECKING, message)).vote for message in (first, other, first)]
             assert [vote.kind.name for vote in votes] == ["YES", "NO", "YES"]
             assert "other operations" in votes[1].reason
+            assert is_yes(await sender.send_message(CHECKING, orbit.Prepare(first.transaction_id, ())))
             await sender.send_message(CHECKING, orbit.Commit(first.transaction_id))
         assert world.balance(CHECKING) == 70
 

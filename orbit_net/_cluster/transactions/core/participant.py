@@ -15,7 +15,7 @@ state.
 from __future__ import annotations
 
 import heapq
-import json
+from collections import Counter
 from enum import Enum
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -67,7 +67,7 @@ if TYPE_CHECKING:
 ParticipantEffects: TypeAlias = Effects[VoteRecord]
 
 _DIGESTS: Final = 4_096
-"""The latest manually sent Prepares whose operations are compared with those of a repetition, in about 2 MB."""
+"""The latest manually sent Prepares whose operations are compared with those of a repetition."""
 
 
 class _Order(Enum):
@@ -160,7 +160,7 @@ class ParticipantCore:
         self._on_deletion: OnDeletion | None = None
         self._states: dict[AddressableReference, str] = {}
         self._votes: dict[Name, str | None] = {}
-        self._digests: BoundedDict[Name, int] = BoundedDict(_DIGESTS)
+        self._digests: BoundedDict[Name, Counter[int]] = BoundedDict(_DIGESTS)
         self._locks = LockTable(config)
         self._doubts: dict[TransactionId, _Doubt] = {}
         self._history = History(config.remembered)
@@ -266,11 +266,10 @@ class ParticipantCore:
                 return Effects(after=(_vote(name, TransactionVote.no(self._history.reason(name))),))
 
     def _is_another_prepare(self, name: Name, operations: Sequence[TransactionOperation]) -> bool:
-        """Return whether a Prepare is no duplicate of an earlier one. A yes would drop its operations."""
-        content = [(each.operation_type, each.operation_data) for each in operations]
-        digest = hash(json.dumps(content, sort_keys=True, default=repr))
-        first = self._digests[name] = self._digests.get(name, digest)
-        return digest != first
+        """Return whether a Prepare has an operation that the first one lacked. A yes would drop that."""
+        digests = Counter(hash((each.operation_type, _frozen(each.operation_data))) for each in operations)
+        first = self._digests[name] = self._digests.get(name, digests)
+        return not digests <= first
 
     def commit(self, actor: AddressableReference, transaction_id: TransactionId, now: float) -> ParticipantEffects:
         """Commit a prepared transaction on one actor."""
@@ -468,3 +467,12 @@ def _vote(name: Name, vote: TransactionVote) -> Outgoing:
 
 def _acknowledgement(name: Name, error: str | None = None) -> Outgoing:
     return Outgoing(Acknowledge(name[1], name[0], error is None, error), node=name[1].coordinator)
+
+
+def _frozen(value: Any) -> object:
+    """Return a hashable form of a JSON value, in which the order of keys does not count and 1.0 is 1."""
+    if isinstance(value, dict):
+        return frozenset((key, _frozen(item)) for key, item in value.items())
+    if isinstance(value, list | tuple):
+        return tuple(map(_frozen, value))
+    return repr(int(value) if isinstance(value, float) and value.is_integer() else value)  # hash(-1) is hash(-2)
