@@ -47,17 +47,16 @@ class RecurringTime:
     def of(self, seconds: float, now: float) -> float:
         """Record that other tasks have just run for ``seconds``, and return the part that earns a share."""
         # On trio, a task that runs in every pass may run twice between two turns, and not at all before the next.
-        if seconds <= BUDGET:
-            if self._was_quiet and self._last_pause:
-                self._last_pause = 0.0
-                self._sleeps += 1
-            self._was_quiet = True
+        was_quiet, self._was_quiet = self._was_quiet, seconds <= BUDGET
+        if was_quiet and self._was_quiet and self._last_pause:
+            self._last_pause = 0.0
+            self._sleeps += 1
+        if seconds <= 2 * BUDGET:  # its share delays no heartbeat by much
             return seconds
         recurring = 0.0
         if self._last_pause and now - seconds <= self._recurs_until:
             recurring = 0.0 if self._sleeps else min(seconds, 2 * self._last_pause)
             self._sleeps //= 2
-        self._was_quiet = False
         self._last_pause = seconds
         # If the next pause starts later than this, queued work has had more than its share anyway.
         self._recurs_until = now + (_SHARE_OF_LOOP + 1) * seconds

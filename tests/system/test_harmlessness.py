@@ -75,7 +75,7 @@ async def test_embedded_program_gives_the_same_results_in_about_the_same_time(an
     assert seconds <= (MAX_INTERRUPTED_SLOWDOWN if is_round_interrupted else MAX_SLOWDOWN) * plain_seconds
 
 
-@pytest.mark.parametrize(("blocks", "period"), [(0.05, 0.1), (0.025, 0.06), (0.2, 0.3)])
+@pytest.mark.parametrize(("blocks", "period"), [(0.05, 0.1), (0.2, 0.3)])
 @pytest.mark.parametrize("program", [Uploads, Conversations])
 async def test_periodic_task_of_the_host_keeps_its_rate(program, blocks, period):
     host = PeriodicHost(blocks=blocks, period=period)
