@@ -206,7 +206,7 @@ async def test_change_of_members_passes_on_only_the_addresses_that_it_changes():
         await raft.add_node(C, "c:1", learner=True)
         await raft.add_node(D, "", learner=True)
         await raft.move_node(B, "b:2")
-    assert updates == [(B, "b:1"), (C, "c:1"), (B, "b:2")]
+    assert updates == [(B, "b:1"), (C, "c:1"), (D, ""), (B, "b:2")]
 
 
 @sockets
