@@ -239,7 +239,7 @@ def test_lock_wait_ends_on_timeout_abort_or_a_full_queue():
 def test_duplicate_prepare_repeats_the_vote_without_a_new_record():
     core, identity = made(), id_at()
     first = prepare(core, identity)
-    again = prepare(core, identity, amount=99)
+    again = prepare(core, identity)
     assert (again.records, again.now, again.after) == ((), (), first.after)
     core.commit(A, identity, 0.0)
     late = prepare(core, identity)

@@ -254,10 +254,11 @@ class ParticipantCore:
         """
         actor = as_text(actor)
         name = (actor, transaction_id)
-        if not transaction_id.log_id and self._is_another_prepare(name, operations):
+        move = _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]
+        if not transaction_id.log_id and move is not _Move.SAY_NO and self._is_another_prepare(name, operations):
             reason = f"{actor} has had a Prepare of {transaction_id} with other operations: send them all in one"
             return Effects(after=(_vote(name, TransactionVote.no(reason)),))
-        match _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]:
+        match move:
             case _Move.DECIDE:
                 return self._decide(name, operations, now)
             case _Move.SAY_YES:
