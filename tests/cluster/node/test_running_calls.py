@@ -553,7 +553,7 @@ async def test_configured_wait_holds_whatever_the_handler_reads_and_the_peers_do
     desk = CheckingDesk()
     async with running(names, kind, services=[desk], prepare=with_drain(handlers=5)) as cluster:
         await start_call(cluster, desk, "Stream", 3, actor=Saving, hosts=names)
-        with anyio.fail_after(5 + cluster["a"].config.drain.leadership):
+        with anyio.fail_after(20):
             async with anyio.create_task_group() as tasks:
                 for name in order:
                     tasks.start_soon(cluster[name].drain)
