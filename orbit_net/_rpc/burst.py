@@ -29,34 +29,22 @@ def share_beside(others: float) -> float:
 
 
 class RecurringTime:
-    """Filters the time that other tasks take between two turns of queued work: only what runs in every pass counts.
+    """Filters the time that other tasks take between two turns of queued work, so that a lone pause earns no share.
 
-    A lone pause of 80 ms would otherwise become a stall of 240 ms, in which a Raft leader sends no heartbeat. And a
-    periodic task, which leaves the time between its ticks to queued work, would lose its rate.
-
-    Once turns are long, such a task is due in every pass, and cannot be told from one that polls. So the sleeps that
-    were seen earlier count against a share: each pause that directly follows another only halves their number.
+    A pause of 80 ms would otherwise become a stall of 240 ms, in which a Raft leader sends no heartbeat.
     """
 
     def __init__(self) -> None:
         self._last_pause = 0.0
         self._recurs_until = -inf
-        self._was_quiet = False
-        self._sleeps = 0
 
     def of(self, seconds: float, now: float) -> float:
         """Record that other tasks have just run for ``seconds``, and return the part that earns a share."""
-        # On trio, a task that runs in every pass may run twice between two turns, and not at all before the next.
-        was_quiet, self._was_quiet = self._was_quiet, seconds <= BUDGET
-        if was_quiet and self._was_quiet and self._last_pause:
-            self._last_pause = 0.0
-            self._sleeps += 1
         if seconds <= 2 * BUDGET:  # its share delays no heartbeat by much
             return seconds
         recurring = 0.0
-        if self._last_pause and now - seconds <= self._recurs_until:
-            recurring = 0.0 if self._sleeps else min(seconds, 2 * self._last_pause)
-            self._sleeps //= 2
+        if now - seconds <= self._recurs_until:
+            recurring = min(seconds, 2 * self._last_pause)  # on trio, a task may run twice between two turns
         self._last_pause = seconds
         # If the next pause starts later than this, queued work has had more than its share anyway.
         self._recurs_until = now + (_SHARE_OF_LOOP + 1) * seconds

@@ -195,7 +195,7 @@ async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monk
 
 
 @pytest.mark.parametrize(
-    ("slices_between", "stall_limit", "longest"), [(5, 9, SLICE_SECONDS), (1, 9, 0.16), (1, 0.3, 0.02)]
+    ("slices_between", "stall_limit", "longest"), [(100, 9, SLICE_SECONDS), (5, 9, 0.16), (5, 0.3, 0.02)]
 )
 async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, stall_limit, longest):
     monkeypatch.setattr(current_fair_queue(), "stall_limits", [lambda: stall_limit])
@@ -206,16 +206,6 @@ async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slic
         pace.run(lambda scale: times.append(scale * SLICE_SECONDS))
         times.append(pause)
     assert max(times[::2]) == pytest.approx(longest)
-
-
-async def test_task_that_usually_sleeps_earns_no_long_slice_by_catching_up(monkeypatch):
-    times = []
-    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
-    pace = Pace(SliceTotals())
-    for pause in ([0.05] + [0] * 12) * 8 + [0.05] * 5 + [0]:
-        pace.run(lambda scale: times.append(scale * SLICE_SECONDS))
-        times.append(pause)
-    assert max(times[::2]) == pytest.approx(SLICE_SECONDS)
 
 
 async def test_time_between_cancelled_receives_earns_no_long_slice(monkeypatch, repeatable):
