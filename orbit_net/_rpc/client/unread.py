@@ -193,4 +193,7 @@ class UnreadReplies:
 
 def _has_ended(task: Any) -> bool:
     """Return whether a task of asyncio or of trio has ended."""
-    return bool(task.done()) if hasattr(task, "done") else getattr(task.coro, "cr_frame", task) is None
+    if hasattr(task, "done"):
+        return bool(task.done())
+    nursery = getattr(task, "parent_nursery", None)
+    return nursery is not None and task not in nursery.child_tasks

@@ -46,7 +46,6 @@ CONNECTIONS = {
     "_cluster/homes/directory.py": ["Homes"],
     "_cluster/keyspace/server.py": ["Key space forwarding"],
     "_cluster/node/client/cluster_client.py": ["`connect()`"],
-    "_cluster/node/peer_probe.py": ["Probes"],
     "_cluster/node/reach/probe.py": ["Probes"],
     "_cluster/raft/grpc_transport.py": ["Raft"],
     "_cluster/state/postgres_connection.py": ["State in PostgreSQL"],
