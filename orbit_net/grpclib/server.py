@@ -86,7 +86,6 @@ class Server(grpclib.server.Server):
     _orbit_waits_for_idle = False
     _orbit_connection_limits = server.ConnectionLimits()
     _running = FormerName("_orbit_handlers")
-    _served = FormerName("_Server__served")
 
     def __init__(
         self,

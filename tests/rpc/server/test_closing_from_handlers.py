@@ -252,7 +252,7 @@ async def test_grpclib_handler_can_close_its_server_and_wait(how, monkeypatch):
     with anyio.fail_after(HANG):
         async with server:
             await server.start("127.0.0.1", 0)
-            async with Channel(server._served.addresses[0], codec=RawCodec()) as channel:
+            async with Channel(server._Server__served.addresses[0], codec=RawCodec()) as channel:
                 await outcome(lambda: EchoStub(channel).unary(b"stop"), replies)
             await server.wait_closed()
     assert replies == [Status.UNAVAILABLE]
