@@ -41,7 +41,7 @@ class RunningCalls:
 
     def __init__(self, parts: NodeParts, server: Server) -> None:
         self.draining_since = inf
-        """When :meth:`wait` started the server's drain."""
+        """The time at which :meth:`wait` started the server's drain, or infinity."""
         self._parts = parts
         self._server = server
 
