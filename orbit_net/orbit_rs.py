@@ -1,76 +1,145 @@
 """The names of Orbit-RS's network layer in one module, for code ported from Rust.
 
-Most are re-exports. Only :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest` are
-defined here. ``docs/migration/orbit-rs.md`` maps all names and explains the differences.
+Most are re-exports. Only :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest` have
+no other public module. ``docs/migration/orbit-rs.md`` maps all names and explains the differences.
 """
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
-from typing import TYPE_CHECKING, Final
-
-from orbit_net._cluster.raft.core import messages
-from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
-from orbit_net.directory import NodeResolver
-from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
-from orbit_net.health import OrbitHealthService, ServingStatus
-from orbit_net.messaging import OrbitConnectionService, current_message
-from orbit_net.model import (
-    AddressableLease,
-    AddressableReference,
-    AddressableReferenceConverter,
-    Int32Key,
-    Int64Key,
-    InvocationReason,
-    InvocationReasonConverter,
-    Key,
-    KeyConverter,
-    NodeCapabilities,
-    NodeId,
-    NodeIdConverter,
-    NodeInfo,
-    NodeLease,
-    NodeStatus,
-    NodeStatusConverter,
-    NoKey,
-    StringKey,
-    TimestampConverter,
-)
-from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
-from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
-from orbit_net.raft import (
-    AppendEntriesResponse,
-    GrpcRaftTransport,
-    RaftConfig,
-    RaftConsensus,
-    RaftTransport,
-    VoteResponse,
-    start_raft_server,
-)
-from orbit_net.transactions import (
-    Abort,
-    Acknowledge,
-    Commit,
-    GrpcTransactionMessageSender,
-    Prepare,
-    QueryStatus,
-    StateKind,
-    StatusResponse,
-    TransactionId,
-    TransactionMessage,
-    TransactionMessageConverter,
-    TransactionMessageSender,
-    TransactionOperation,
-    TransactionState,
-    TransactionVote,
-    Vote,
-    VoteKind,
-)
+from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from orbit_net.raft import Entry
+    from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService, current_message
+    from orbit_net._cluster.raft.orbit_rs_requests import AppendEntriesRequest, VoteRequest
+    from orbit_net._cluster.transactions.convert import convert_message_to_proto
+    from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
+    from orbit_net.directory import NodeResolver
+    from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
+    from orbit_net.health import OrbitHealthService, ServingStatus
+    from orbit_net.model import (
+        AddressableLease,
+        AddressableReference,
+        AddressableReferenceConverter,
+        Int32Key,
+        Int64Key,
+        InvocationReason,
+        InvocationReasonConverter,
+        Key,
+        KeyConverter,
+        NodeCapabilities,
+        NodeId,
+        NodeIdConverter,
+        NodeInfo,
+        NodeLease,
+        NodeStatus,
+        NodeStatusConverter,
+        NoKey,
+        StringKey,
+        TimestampConverter,
+    )
+    from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+    from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+    from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+    from orbit_net.raft import (
+        AppendEntriesResponse,
+        GrpcRaftTransport,
+        RaftConfig,
+        RaftConsensus,
+        RaftTransport,
+        VoteResponse,
+        start_raft_server,
+    )
+    from orbit_net.transactions import (
+        Abort,
+        Acknowledge,
+        Commit,
+        GrpcTransactionMessageSender,
+        Prepare,
+        QueryStatus,
+        StateKind,
+        StatusResponse,
+        TransactionId,
+        TransactionMessage,
+        TransactionMessageConverter,  # noqa: F401 - not public here, but programs may import it
+        TransactionMessageSender,
+        TransactionOperation,
+        TransactionState,
+        TransactionVote,
+        Vote,
+        VoteKind,
+    )
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit_net._cluster.actors.routing.connection_service": ["OrbitConnectionService", "current_message"],
+            "orbit_net._cluster.raft.orbit_rs_requests": ["AppendEntriesRequest", "VoteRequest"],
+            "orbit_net._cluster.transactions.convert": ["convert_message_to_proto"],
+            "orbit_net.client": ["ConnectionPool", "PoolStats", "TransportConfig"],
+            "orbit_net.directory": ["NodeResolver"],
+            "orbit_net.errors": [
+                "ClusterError",
+                "ConfigurationError",
+                "InternalError",
+                "NetworkError",
+                "OrbitError",
+                "OrbitTimeout",
+            ],
+            "orbit_net.health": ["OrbitHealthService", "ServingStatus"],
+            "orbit_net.model": [
+                "AddressableLease",
+                "AddressableReference",
+                "AddressableReferenceConverter",
+                "Int32Key",
+                "Int64Key",
+                "InvocationReason",
+                "InvocationReasonConverter",
+                "Key",
+                "KeyConverter",
+                "NodeCapabilities",
+                "NodeId",
+                "NodeIdConverter",
+                "NodeInfo",
+                "NodeLease",
+                "NodeStatus",
+                "NodeStatusConverter",
+                "NoKey",
+                "StringKey",
+                "TimestampConverter",
+            ],
+            "orbit_net.proto.orbit.consensus.services": ["RaftConsensusStub"],
+            "orbit_net.proto.orbit.shared.services": ["ConnectionServiceStub", "HealthServiceStub"],
+            "orbit_net.proto.orbit.transactions.services": ["TransactionServiceStub"],
+            "orbit_net.raft": [
+                "AppendEntriesResponse",
+                "GrpcRaftTransport",
+                "RaftConfig",
+                "RaftConsensus",
+                "RaftTransport",
+                "VoteResponse",
+                "start_raft_server",
+            ],
+            "orbit_net.transactions": [
+                "Abort",
+                "Acknowledge",
+                "Commit",
+                "GrpcTransactionMessageSender",
+                "Prepare",
+                "QueryStatus",
+                "StateKind",
+                "StatusResponse",
+                "TransactionId",
+                "TransactionMessage",
+                "TransactionMessageConverter",
+                "TransactionMessageSender",
+                "TransactionOperation",
+                "TransactionState",
+                "TransactionVote",
+                "Vote",
+                "VoteKind",
+            ],
+        },
+    )
 
 __all__ = [
     "Abort",
@@ -137,38 +206,3 @@ __all__ = [
     "current_message",
     "start_raft_server",
 ]
-
-convert_message_to_proto: Final = TransactionMessageConverter.to_proto
-"""Convert a transaction message to its protobuf form."""
-
-
-class VoteRequest(messages.VoteRequest):
-    """RequestVote with Orbit-RS's constructor, which has no recipient: the transport gets that separately.
-
-    Use it only for sending; :func:`dataclasses.replace` does not work on it.
-    """
-
-    __slots__ = ()
-
-    def __init__(self, term: int, candidate_id: NodeId | str, last_log_index: int, last_log_term: int) -> None:
-        super().__init__(term, str(candidate_id), "", last_log_index, last_log_term)
-
-
-class AppendEntriesRequest(messages.AppendEntriesRequest):
-    """AppendEntries with Orbit-RS's constructor, which has no recipient, so one request can go to several nodes.
-
-    Use it only for sending; :func:`dataclasses.replace` does not work on it.
-    """
-
-    __slots__ = ()
-
-    def __init__(
-        self,
-        term: int,
-        leader_id: NodeId | str,
-        prev_log_index: int,
-        prev_log_term: int,
-        entries: Iterable[Entry] = (),
-        leader_commit: int = 0,
-    ) -> None:
-        super().__init__(term, str(leader_id), "", prev_log_index, prev_log_term, tuple(entries), leader_commit)

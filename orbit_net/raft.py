@@ -4,47 +4,99 @@
 :class:`Storage` and a :class:`RaftTransport`.
 """
 
-from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
-from orbit_net._cluster.raft.commands import (
-    CoordinatorAssignment,
-    ElectLeader,
-    HeartBeat,
-    NodeJoin,
-    NodeLeave,
-    RaftCommand,
-    UserCommand,
-    decode_command,
-    encode_command,
-)
-from orbit_net._cluster.raft.consensus import RaftConsensus
-from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
-from orbit_net._cluster.raft.core.log import RaftLog
-from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core.messages import (
-    AppendEntriesRequest,
-    AppendEntriesResponse,
-    CoreStatus,
-    Entry,
-    HardState,
-    InstallSnapshot,
-    Message,
-    ReadState,
-    Ready,
-    Role,
-    Snapshot,
-    TimeoutNow,
-    VoteRequest,
-    VoteResponse,
-)
-from orbit_net._cluster.raft.core.raft import RaftCore
-from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
-from orbit_net._cluster.raft.keyvalue import KeyValueStore, ReplicatedKeyValue
-from orbit_net._cluster.raft.service import RaftService, start_raft_server
-from orbit_net._cluster.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
-from orbit_net._cluster.raft.storage.disk import DurableStorage
-from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage
-from orbit_net._cluster.raft.transport import RaftTransport, Receiver
-from orbit_net._cluster.raft.waiters import Applied
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
+    from orbit_net._cluster.raft.commands import (
+        CoordinatorAssignment,
+        ElectLeader,
+        HeartBeat,
+        NodeJoin,
+        NodeLeave,
+        RaftCommand,
+        UserCommand,
+        decode_command,
+        encode_command,
+    )
+    from orbit_net._cluster.raft.consensus import RaftConsensus
+    from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
+    from orbit_net._cluster.raft.core.log import RaftLog
+    from orbit_net._cluster.raft.core.membership import Membership
+    from orbit_net._cluster.raft.core.messages import (
+        AppendEntriesRequest,
+        AppendEntriesResponse,
+        CoreStatus,
+        Entry,
+        HardState,
+        InstallSnapshot,
+        Message,
+        ReadState,
+        Ready,
+        Role,
+        Snapshot,
+        TimeoutNow,
+        VoteRequest,
+        VoteResponse,
+    )
+    from orbit_net._cluster.raft.core.raft import RaftCore
+    from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
+    from orbit_net._cluster.raft.keyvalue import KeyValueStore, ReplicatedKeyValue
+    from orbit_net._cluster.raft.service import RaftService, start_raft_server
+    from orbit_net._cluster.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
+    from orbit_net._cluster.raft.storage.disk import DurableStorage
+    from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage
+    from orbit_net._cluster.raft.transport import RaftTransport, Receiver
+    from orbit_net._cluster.raft.waiters import Applied
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit_net._cluster.feature_settings": ["CoreConfig", "RaftConfig"],
+            "orbit_net._cluster.raft.commands": [
+                "CoordinatorAssignment",
+                "ElectLeader",
+                "HeartBeat",
+                "NodeJoin",
+                "NodeLeave",
+                "RaftCommand",
+                "UserCommand",
+                "decode_command",
+                "encode_command",
+            ],
+            "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
+            "orbit_net._cluster.raft.copy_on_write": ["CopyOnWriteDict"],
+            "orbit_net._cluster.raft.core.log": ["RaftLog"],
+            "orbit_net._cluster.raft.core.membership": ["Membership"],
+            "orbit_net._cluster.raft.core.messages": [
+                "AppendEntriesRequest",
+                "AppendEntriesResponse",
+                "CoreStatus",
+                "Entry",
+                "HardState",
+                "InstallSnapshot",
+                "Message",
+                "ReadState",
+                "Ready",
+                "Role",
+                "Snapshot",
+                "TimeoutNow",
+                "VoteRequest",
+                "VoteResponse",
+            ],
+            "orbit_net._cluster.raft.core.raft": ["RaftCore"],
+            "orbit_net._cluster.raft.grpc_transport": ["GrpcRaftTransport"],
+            "orbit_net._cluster.raft.keyvalue": ["KeyValueStore", "ReplicatedKeyValue"],
+            "orbit_net._cluster.raft.service": ["RaftService", "start_raft_server"],
+            "orbit_net._cluster.raft.state_machine": ["IncrementalStateMachine", "RaftEventHandler", "StateMachine"],
+            "orbit_net._cluster.raft.storage.disk": ["DurableStorage"],
+            "orbit_net._cluster.raft.storage.memory": ["MemoryStorage", "Recovered", "Storage"],
+            "orbit_net._cluster.raft.transport": ["RaftTransport", "Receiver"],
+            "orbit_net._cluster.raft.waiters": ["Applied"],
+        },
+    )
 
 __all__ = [
     "AppendEntriesRequest",

@@ -1,63 +1,132 @@
 """Distributed transactions: two-phase commit between the actors of several nodes."""
 
-from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
-from orbit_net._cluster.transactions.behaviour import (
-    Behaviour,
-    ParticipantRegistry,
-    Participants,
-    ReadableParticipant,
-    TransactionParticipant,
-)
-from orbit_net._cluster.transactions.convert import (
-    TargetConverter,
-    TransactionIdConverter,
-    TransactionMessageConverter,
-    TransactionOperationConverter,
-    TransactionStateConverter,
-    TransactionVoteConverter,
-)
-from orbit_net._cluster.transactions.coordinator import (
-    Attempts,
-    OpenTransaction,
-    TransactionAttempt,
-    TransactionCoordinator,
-)
-from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
-from orbit_net._cluster.transactions.core.history import ParticipantState, Standing
-from orbit_net._cluster.transactions.core.messages import (
-    Abort,
-    Acknowledge,
-    ActorState,
-    Commit,
-    Prepare,
-    QueryStatus,
-    Read,
-    StateKind,
-    StatusResponse,
-    TransactionMessage,
-    TransactionOperation,
-    TransactionState,
-    TransactionVote,
-    Vote,
-    VoteKind,
-)
-from orbit_net._cluster.transactions.core.participant import ParticipantCore
-from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions
-from orbit_net._cluster.transactions.core.transaction import Phase
-from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog, SqliteLog, SqliteVoteLog
-from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
-from orbit_net._cluster.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
-from orbit_net._cluster.transactions.node import TransactionNode
-from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
-from orbit_net._cluster.transactions.service import TransactionService
-from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
-from orbit_net._cluster.transactions.transport import (
-    BroadcastResult,
-    Delivery,
-    TransactionMessageSender,
-    coordinator_of,
-    retry_table,
-)
+from typing import TYPE_CHECKING
+
+from orbit_net._base.lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
+    from orbit_net._cluster.transactions.behaviour import (
+        Behaviour,
+        ParticipantRegistry,
+        Participants,
+        ReadableParticipant,
+        TransactionParticipant,
+    )
+    from orbit_net._cluster.transactions.convert import (
+        TargetConverter,
+        TransactionIdConverter,
+        TransactionMessageConverter,
+        TransactionOperationConverter,
+        TransactionStateConverter,
+        TransactionVoteConverter,
+    )
+    from orbit_net._cluster.transactions.coordinator import (
+        Attempts,
+        OpenTransaction,
+        TransactionAttempt,
+        TransactionCoordinator,
+    )
+    from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
+    from orbit_net._cluster.transactions.core.history import ParticipantState, Standing
+    from orbit_net._cluster.transactions.core.messages import (
+        Abort,
+        Acknowledge,
+        ActorState,
+        Commit,
+        Prepare,
+        QueryStatus,
+        Read,
+        StateKind,
+        StatusResponse,
+        TransactionMessage,
+        TransactionOperation,
+        TransactionState,
+        TransactionVote,
+        Vote,
+        VoteKind,
+    )
+    from orbit_net._cluster.transactions.core.participant import ParticipantCore
+    from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions
+    from orbit_net._cluster.transactions.core.transaction import Phase
+    from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog, SqliteLog, SqliteVoteLog
+    from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
+    from orbit_net._cluster.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
+    from orbit_net._cluster.transactions.node import TransactionNode
+    from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
+    from orbit_net._cluster.transactions.service import TransactionService
+    from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
+    from orbit_net._cluster.transactions.transport import (
+        BroadcastResult,
+        Delivery,
+        TransactionMessageSender,
+        coordinator_of,
+        retry_table,
+    )
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit_net._cluster.feature_settings": ["ParticipantConfig", "TransactionConfig"],
+            "orbit_net._cluster.transactions.behaviour": [
+                "Behaviour",
+                "ParticipantRegistry",
+                "Participants",
+                "ReadableParticipant",
+                "TransactionParticipant",
+            ],
+            "orbit_net._cluster.transactions.convert": [
+                "TargetConverter",
+                "TransactionIdConverter",
+                "TransactionMessageConverter",
+                "TransactionOperationConverter",
+                "TransactionStateConverter",
+                "TransactionVoteConverter",
+            ],
+            "orbit_net._cluster.transactions.coordinator": [
+                "Attempts",
+                "OpenTransaction",
+                "TransactionAttempt",
+                "TransactionCoordinator",
+            ],
+            "orbit_net._cluster.transactions.core.coordinator": ["CoordinatorCore"],
+            "orbit_net._cluster.transactions.core.history": ["ParticipantState", "Standing"],
+            "orbit_net._cluster.transactions.core.messages": [
+                "Abort",
+                "Acknowledge",
+                "ActorState",
+                "Commit",
+                "Prepare",
+                "QueryStatus",
+                "Read",
+                "StateKind",
+                "StatusResponse",
+                "TransactionMessage",
+                "TransactionOperation",
+                "TransactionState",
+                "TransactionVote",
+                "Vote",
+                "VoteKind",
+            ],
+            "orbit_net._cluster.transactions.core.participant": ["ParticipantCore"],
+            "orbit_net._cluster.transactions.core.records": ["Stored", "StoredDecisions"],
+            "orbit_net._cluster.transactions.core.transaction": ["Phase"],
+            "orbit_net._cluster.transactions.disk": ["DiskLog", "DiskVoteLog", "SqliteLog", "SqliteVoteLog"],
+            "orbit_net._cluster.transactions.grpc_transport": ["GrpcTransactionMessageSender"],
+            "orbit_net._cluster.transactions.log": ["DecisionLog", "MemoryLog", "MemoryVoteLog", "VoteLog"],
+            "orbit_net._cluster.transactions.node": ["TransactionNode"],
+            "orbit_net._cluster.transactions.participants": ["DurableParticipant", "DurableParticipants"],
+            "orbit_net._cluster.transactions.service": ["TransactionService"],
+            "orbit_net._cluster.transactions.transaction_id": ["TransactionId", "as_text"],
+            "orbit_net._cluster.transactions.transport": [
+                "BroadcastResult",
+                "Delivery",
+                "TransactionMessageSender",
+                "coordinator_of",
+                "retry_table",
+            ],
+        },
+    )
 
 __all__ = [
     "Abort",

@@ -42,6 +42,15 @@ FEW = [
     "orbit_net._rpc.transport.security.tls_stream",
 ]
 
+# What a node uses, but not a client of the transports.
+NODE_PARTS = [
+    "orbit_net._cluster.actors",
+    "orbit_net._cluster.directory.etcd",
+    "orbit_net._cluster.raft.consensus",
+    "orbit_net._cluster.transactions.coordinator",
+    "orbit_net._cluster.wal",
+]
+
 CALL = """
 import anyio
 from grpclib.const import Cardinality, Handler
@@ -111,9 +120,24 @@ def test_importing_a_node_loads_no_optional_dependency():
     assert among(loaded_by("import orbit_net._tools.cli.node.program"), optional) == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("names", "others"),
+    [
+        ("ConnectionPool, HealthServiceStub", ["orbit_net._cluster.raft", "orbit_net._cluster.transactions"]),
+        ("ConnectionServiceStub, GrpcRaftTransport, GrpcTransactionMessageSender, NodeResolver, VoteRequest", []),
+    ],
+    ids=["pool", "senders"],
+)
+def test_client_of_the_transports_imports_no_actor_host_and_no_etcd_client(names, others):
+    loaded = loaded_by(f"from orbit_net.orbit_rs import {names}")
+    assert "orbit_net.orbit_rs" in loaded
+    assert among(loaded, [*NODE_PARTS, *others]) == []
+
+
 def test_modules_listed_as_lazily_loaded_exist():
-    """Otherwise a renamed module would pass the check above unnoticed."""
-    for name in FEW:
+    """Otherwise a renamed module would pass the checks above unnoticed."""
+    for name in [*FEW, *NODE_PARTS]:
         importlib.import_module(name)
 
 

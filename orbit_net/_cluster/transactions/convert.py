@@ -280,6 +280,10 @@ class TransactionMessageConverter:
         raise DecodeError("TransactionMessageProto.message_type: no field of the oneof is set")
 
 
+convert_message_to_proto: Final = TransactionMessageConverter.to_proto
+"""Convert a transaction message to its protobuf form."""
+
+
 def _id(field: str, part: Any) -> TransactionId:
     return required(f"{field}.transaction_id", TransactionIdConverter.from_proto, part.transaction_id)
 
