@@ -13,6 +13,8 @@ from typing import Final
 
 BUDGET: Final = 0.01
 """Seconds of user code after which the runtime gets the event loop. A health check needs about three such passes."""
+WAKING_PASSES: Final = 3
+"""Passes in which whatever is due gets to run: enough to read a request, run its handler and write the response."""
 _MAX_MESSAGES: Final = 64
 """Messages after which a task yields even if the clock has not advanced, as in virtual time."""
 MAX_SHARE: Final = 0.25
@@ -29,26 +31,48 @@ def share_beside(others: float) -> float:
 
 
 class RecurringTime:
-    """Filters the time that other tasks take between two turns of queued work, so that a lone pause earns no share.
+    """Filters the time that other tasks take between two turns of queued work: only what runs in every pass counts.
 
-    A pause of 80 ms would otherwise become a stall of 240 ms, in which a Raft leader sends no heartbeat.
+    A lone *pause* of 80 ms would otherwise become a stall of 240 ms, in which a Raft leader sends no heartbeat. And a
+    periodic task, which leaves the time between its ticks to queued work anyway, would lose its rate.
+
+    Only short turns tell a periodic task from one that polls, since both are due after a long turn. A periodic task
+    that is late also runs twice in a row. So the first two pauses in a row earn nothing at first. If more follow, the
+    long turns make up for those two, a little each, and then the count starts again. A task that polls thus yields the
+    whole share, and one that was mistaken for it gets its rate back.
     """
 
     def __init__(self) -> None:
         self._last_pause = 0.0
-        self._recurs_until = -inf
+        self._recurs_until = inf
+        self._quiet_passes = 0
+        self._in_a_row = 1  # the first turn is short, so it has made no task late
+        self._withheld = 0.0
 
-    def of(self, seconds: float, now: float) -> float:
-        """Record that other tasks have just run for ``seconds``, and return the part that earns a share."""
-        if seconds <= 2 * BUDGET:  # its share delays no heartbeat by much
-            return seconds
-        recurring = 0.0
-        if now - seconds <= self._recurs_until:
-            recurring = min(seconds, 2 * self._last_pause)  # on trio, a task may run twice between two turns
+    def of(self, seconds: float, now: float, passes: int = 1) -> float:
+        """Record that other tasks took ``seconds`` of the last ``passes``, and return the time that earns a share."""
+        is_pause = seconds > 2 * BUDGET  # the share of less delays no heartbeat by much
+        self._quiet_passes = 0 if is_pause else self._quiet_passes + passes
+        if self._quiet_passes > WAKING_PASSES or now - seconds > self._recurs_until:
+            self._in_a_row = 0
+            self._withheld = 0.0
+        earning = self._count_pause(seconds) if is_pause else seconds
+        # A later turn belongs to another backlog. On trio, two turns may come in a row.
+        self._recurs_until = now + 2 * share_beside(max(self._last_pause, earning, BUDGET))
+        return earning
+
+    def _count_pause(self, seconds: float) -> float:
+        recurring = min(seconds, 2 * self._last_pause)  # on trio, a task may run twice between two turns
         self._last_pause = seconds
-        # If the next pause starts later than this, queued work has had more than its share anyway.
-        self._recurs_until = now + (_SHARE_OF_LOOP + 1) * seconds
-        return recurring
+        self._in_a_row += 1
+        if self._in_a_row <= 2:
+            self._withheld += seconds
+            return 0.0
+        made_up = min(self._withheld, BUDGET)
+        self._withheld -= made_up
+        if not self._withheld:
+            self._in_a_row = 0
+        return recurring + made_up
 
 
 class Burst:

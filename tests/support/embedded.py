@@ -1,6 +1,6 @@
 """Healthy programs, and the host applications in which they are embedded. All run in virtual time."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -42,6 +42,22 @@ class Host:
             return min(0.995, self.memory + self.growth * (anyio.current_time() - began))
 
         return SimpleNamespace(size=2**29, share_in_use=share_in_use, free_swap=int)
+
+
+@dataclass(frozen=True)
+class PeriodicHost(Host):
+    """Its task starts every ``period`` seconds, and skips the ticks that it has missed."""
+
+    period: float = 0.1
+    ticks: list = field(default_factory=list)
+
+    async def run(self):
+        due = anyio.current_time()
+        while True:
+            self.ticks.append(anyio.current_time())
+            compute(self.blocks)
+            due = max(due + self.period, anyio.current_time())
+            await anyio.sleep_until(due)
 
 
 HOSTS = {

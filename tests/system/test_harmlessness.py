@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 from orbit_net.status import Status
-from support.embedded import HOSTS, PROGRAMS, Uploads, run_embedded
+from support.embedded import HOSTS, PROGRAMS, Conversations, PeriodicHost, Uploads, run_embedded
 from support.load_control import load_control
 from support.seeding import SEED
 from support.workloads import REFUSED, SECONDS, THREADS, Script, Stream, draw, serving
@@ -73,6 +73,16 @@ async def test_embedded_program_gives_the_same_results_in_about_the_same_time(an
     assert results == expected
     is_round_interrupted = (anyio_backend_name, program, host) == ("trio", Uploads, "polls")
     assert seconds <= (MAX_INTERRUPTED_SLOWDOWN if is_round_interrupted else MAX_SLOWDOWN) * plain_seconds
+
+
+@pytest.mark.parametrize(("blocks", "period"), [(0.05, 0.1), (0.06, 0.1), (0.2, 0.3)])
+@pytest.mark.parametrize("program", [Uploads, Conversations])
+async def test_periodic_task_of_the_host_keeps_its_rate(program, blocks, period):
+    host = PeriodicHost(blocks=blocks, period=period)
+    with load_control(True):
+        results, seconds = await run_embedded(program, host)
+    assert not any(isinstance(result, Status) for result in results.values())
+    assert len(host.ticks) >= 0.9 * seconds / period
 
 
 @seeds
