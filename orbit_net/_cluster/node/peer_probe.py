@@ -10,12 +10,13 @@ import anyio
 from orbit_net._base.aio.gather import gather
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.store.rules import StoreClaim
-from orbit_net.errors import OrbitError
+from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId, NodeIdConverter, NodeStatus, NodeStatusConverter
 from orbit_net.proto.orbit.node import GetReportRequest, GetReportResponse, StoreReport
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -42,13 +43,17 @@ async def peer_progress(parts: NodeParts) -> dict[NodeId, GetReportResponse]:
 
 
 async def peer_statuses(parts: NodeParts) -> dict[NodeId, NodeStatus]:
-    """Return the status of each peer that responds."""
+    """Return the status of each peer that responds, and STOPPED for each that is unavailable."""
     request = ConnectionInfoRequestProto(source=NodeIdConverter.to_proto(parts.node_id))
 
     async def status(channel: Channel) -> NodeStatus:
-        return NodeStatusConverter.from_proto(
-            (await ConnectionServiceStub(channel).get_connection_info(request)).status
-        )
+        try:
+            response = await ConnectionServiceStub(channel).get_connection_info(request)
+        except RpcError as error:
+            if error.status is Status.UNAVAILABLE:
+                return NodeStatus.STOPPED
+            raise
+        return NodeStatusConverter.from_proto(response.status)
 
     return await _from_peers(parts, status)
 

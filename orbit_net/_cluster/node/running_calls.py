@@ -44,6 +44,7 @@ class RunningCalls:
         """The time at which :meth:`wait` started the server's drain, or infinity."""
         self._parts = parts
         self._server = server
+        self._has_warned = False
 
     async def wait(self, available: float) -> None:
         """Wait for the calls. The default wait of a plain node takes no more than ``available`` seconds."""
@@ -58,8 +59,13 @@ class RunningCalls:
                 tasks.start_soon(self._drain_server, tasks.cancel_scope, until)
             await _wait_while(self.calls)
             tasks.cancel_scope.cancel()
+        self.warn_if_stranded()
+
+    def warn_if_stranded(self) -> None:
+        """Warn once if handlers are still running, and no peer can take the actors."""
         running = sum(map(_should_end, self.calls()))
-        if running and not self._can_peers_take_all():
+        if running and not self._has_warned and not self._can_peers_take_all():
+            self._has_warned = True
             _log.warning(
                 "%s is shutting down: its actors leave before %d of its handlers have finished; "
                 "raise drain.handlers if those handlers use actors",

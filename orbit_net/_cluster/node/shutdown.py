@@ -115,6 +115,7 @@ class Shutdown:
         if not await self._step("actors", for_actors, self._parts.actors.drain):
             await self._step("slow actors", left(), lambda: self._evict(for_methods - for_actors))
         await self._step("peers", left(), self._wait_for_peers)
+        self._calls.warn_if_stranded()  # the peers may have stopped since the wait
         grace = min(limits.calls, left() + reserve, limits.calls - min(excess, drained) + _DELIVERY)
         await self._step("calls", inf, lambda: self._server.drain(grace))
 

@@ -348,6 +348,6 @@ async def test_peer_keeps_its_own_address_of_a_member_until_the_agreed_one_works
         await anyio.sleep(LEASE)
         source.set("b")
         parts = cluster["b"]._parts
-        assert NodeId("c") in await peer_statuses(parts)
+        assert (await peer_statuses(parts))[NodeId("c")].name == "ACTIVE"
         cluster.firewall.heal()
         await eventually(lambda: parts.members.addresses()[NodeId("c")] == cluster.address("c"))

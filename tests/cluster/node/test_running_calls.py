@@ -9,7 +9,7 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_net.actors import connect, reentrant
 from orbit_net.client import Channel
-from orbit_net.errors import OrbitError
+from orbit_net.errors import AddressableNotFound, OrbitError
 from orbit_net.model import NodeIdConverter
 from orbit_net.node import current_node
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Note
@@ -18,7 +18,7 @@ from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.security import ClusterSecret, ClusterSecurity
-from support.firewalled_cluster import running, within
+from support.firewalled_cluster import LEASE, running, within
 
 __all__ = ["running"]
 
@@ -679,3 +679,42 @@ async def test_node_does_not_wait_for_the_notice_of_a_peer(running):
         cluster["b"].leave()
         with anyio.fail_after(15):
             await cluster["a"].drain()
+
+
+@pytest.mark.parametrize("kind", ["static", "etcd", "raft"])
+async def test_late_handler_waits_for_no_host_when_all_nodes_and_their_directory_stop(running, kind, caplog):
+    class LateDesk(Desk):
+        async def _handle(self, stream):
+            try:
+                await super()._handle(stream)
+            except OrbitError as error:
+                self.results.append(type(error))
+                raise
+
+    async def stop(name):
+        await cluster[name].drain()
+        await cluster.stop(name)
+
+    desk = LateDesk()
+    async with running("abc", kind, services=[desk]) as cluster:
+        await start_call(cluster, desk, "Unary", 6, hosts="abc")
+        with anyio.fail_after(10):
+            async with anyio.create_task_group() as tasks:
+                for name in "abc":
+                    tasks.start_soon(stop, name)
+        assert desk.results == [AddressableNotFound]
+    assert caplog.text.count("raise drain.handlers") == 1
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+async def test_leader_does_not_offer_its_leadership_to_a_voter_that_has_stopped(running, is_alone, caplog):
+    caplog.set_level("INFO", "orbit_net.node")
+    async with running("abc", "raft") as cluster:
+        leader = cluster.leader()
+        followers = [name for name in "abc" if name != leader]
+        await cluster.stop(followers.pop(0))
+        await anyio.sleep(2 * LEASE)
+        if not is_alone:
+            cluster[followers[0]].leave()
+        cluster[leader].leave()
+        await within(1, lambda: not cluster[leader].raft.is_leader() or caplog.text.count("'leadership' finished") == 2)

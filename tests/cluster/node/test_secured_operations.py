@@ -66,7 +66,7 @@ async def test_running_node_uses_only_the_credentials_that_it_has_loaded(running
             assert node.transactions is not None
         await anyio.sleep(5)
         assert await cluster["a"].actors.actor(Stored, 1).add() == 1
-        assert len(await peer_statuses(cluster["a"]._parts)) == 1
+        assert [one.name for one in (await peer_statuses(cluster["a"]._parts)).values()] == ["ACTIVE"]
         await cluster["a"].drain()
     assert errors_of(caplog) == []
 

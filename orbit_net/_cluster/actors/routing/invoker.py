@@ -364,7 +364,8 @@ class Invoker:
             if may_have_run and not isinstance(last, ConnectionLost):  # only the last attempt was refused
                 raise ConnectionLost(f"the node has stopped; the invocation may have been executed: {last}") from last
             try:
-                raise last or ConfigurationError(f"the node {self.node_id} is not running: use it inside 'async with'")
+                reason = "it has stopped, or has not been opened with 'async with'"
+                raise last or ConfigurationError(f"the node {self.node_id} is not running: {reason}")
             finally:
                 del last
         if earliest >= until:

@@ -19,6 +19,7 @@ from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import watched_claim
 from orbit_net._cluster.directory.placement import can_host, choose, why_no_host
 from orbit_net.errors import AddressableNotFound, RpcError
+from orbit_net.model import NodeStatus
 from orbit_net.proto.mvccpb import EventEventType, KeyValue
 from orbit_net.status import Status
 
@@ -39,6 +40,9 @@ if TYPE_CHECKING:
 
 _PLACEMENTS: Final = 20
 """Attempts to place an actor while the membership keeps changing."""
+_LAST_LOOKUP: Final = 2.0
+"""Seconds for which a node that has left asks for an actor that no known node can host. The directory may have stopped
+with the other nodes, and Docker kills the process 10 s after its signal."""
 _ABSENT: Final = KeyValue()
 _SWEEP_BATCH: Final = 64
 """Keys of a lease that are examined concurrently, so that their requests share a transaction."""
@@ -67,8 +71,8 @@ class Ownership:
     ) -> None:
         self.prefer: Callable[[list[NodeId]], list[NodeId]] = list
         """Narrows the possible hosts of a new actor. It may differ between nodes: the first placement wins."""
-        self.is_stopping = False
-        """Whether this node is draining or has stopped."""
+        self.status = NodeStatus.ACTIVE
+        """The status that this node has last set."""
         self._client = client
         self._keys = keys
         self._members = members
@@ -160,7 +164,10 @@ class Ownership:
         owner = choose(reference, self.prefer(self._hosts(reference, without)))
         member = None if owner is None else members.get(owner)
         if member is None:
-            found = self._owner_in(await self._finding.submit(actor, len(actor)), reference)
+            pair = None
+            with anyio.move_on_after(_LAST_LOOKUP if self.status is NodeStatus.STOPPED else None):
+                pair = await self._finding.submit(actor, len(actor))
+            found = self._owner_in(pair, reference)
             if found is None and not self._hosts(reference, without):
                 others = [one.info for one in members if one.info.id not in without]
                 raise self._nowhere(reference, why_no_host(reference, others))
@@ -256,7 +263,8 @@ class Ownership:
         error = AddressableNotFound(reason)
         # After an etcd outage, a lookup can precede the nodes' registration. That is retryable only for a type that has
         # been hosted before. A stopping node does not wait, or nodes that stop together would wait for each other.
-        error.retryable = not self.is_stopping and reference.addressable_type in self._members.types
+        is_stopping = self.status in (NodeStatus.DRAINING, NodeStatus.STOPPED)
+        error.retryable = not is_stopping and reference.addressable_type in self._members.types
         return error
 
     # --- this node's claims ----------------------------------------------------------------------

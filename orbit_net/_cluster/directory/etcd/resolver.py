@@ -197,7 +197,7 @@ class EtcdNodeResolver(Openable):
         """
         self._check()
         if self._membership is not None:
-            self._ownership.is_stopping = status in (NodeStatus.DRAINING, NodeStatus.STOPPED)
+            self._ownership.status = status
             await self._membership.set_status(status)
 
     async def set_capabilities(self, capabilities: NodeCapabilities) -> None:
