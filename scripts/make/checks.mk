@@ -91,7 +91,7 @@ release-tier: .venv-full/group-integrations .tools/datadog/installed node-tools 
 upgrade: .venv-full/installed ## run the previous release's examples and public tests: TESTS=path FROM=0.4.0
 	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) $(TESTS)
 
-changes: .venv-full/installed ## run the program for each entry under "Changed", now and on the release before it
+changes: .venv-full/installed ## run the programs that show a wrong result, now and on the release before its change
 	$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES) $(call pick,$(RECENT_CHANGES))
 
 kills: .venv-full/installed ## run the stress tests of Raft and transactions: killed processes and reference cycles

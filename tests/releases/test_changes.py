@@ -1,4 +1,8 @@
-"""Each entry under "Changed" in the changelog has a program in ``changes`` that shows what was wrong before.
+"""A change that contradicts the previous release has a program in ``changes`` that shows what was wrong before.
+
+It contradicts that release if it changes a default, or if a test of that release now fails for its result. Both are
+found by running code, so the entry's place in the changelog does not matter. Up to 0.6.0, the entries under "Changed"
+have programs instead.
 
 The program's docstring has the start of each entry that it covers, and the line that it prints: on the release before
 each of those entries, and now::
@@ -15,6 +19,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from functools import cache
 from itertools import pairwise
 from pathlib import Path
@@ -22,7 +27,8 @@ from pathlib import Path
 import pytest
 
 import orbit_net
-from support.releases import COMMITS, ROOT, changelog_entries, check_out
+from support.previous_release import ACCEPTED
+from support.releases import COMMITS, ROOT, changelog_entries, changelog_sections, check_out
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
@@ -43,20 +49,37 @@ def outputs(program):
     return dict(re.findall(r"^([\d.]+|now): (.+)", PROGRAMS[program], re.MULTILINE))
 
 
-def entries(version):
-    return changelog_entries(version, "Changed")
+def without_program(version, entries):
+    starts = tuple(start for program in PROGRAMS for named, start in claims(program) if named == version)
+    return [entry for entry in entries if not entry.startswith(starts)]
 
 
 @pytest.mark.parametrize(("version", "commit"), COMMITS.items())
 def test_changelog_names_the_commit_of_each_release(version, commit):
-    section = (ROOT / "CHANGELOG.md").read_text("utf-8").partition(f"\n## [{version}]")[2].partition("\n#")[0]
-    assert f"Commit `{commit}`" in section
+    introduction, _ = changelog_sections(version)
+    assert f"Commit `{commit}`" in introduction
 
 
-@pytest.mark.parametrize("version", PREVIOUS)
-def test_every_change_has_a_program(version):
-    starts = tuple(start for program in PROGRAMS for named, start in claims(program) if named == version)
-    assert [entry for entry in entries(version) if not entry.startswith(starts)] == []
+@pytest.mark.parametrize("version", ["0.4.0", "0.5.0", "0.6.0"])
+def test_every_change_of_an_old_release_has_a_program(version):
+    changed = changelog_entries(version, "Changed")
+    assert changed
+    assert without_program(version, changed) == []
+
+
+def test_every_changed_default_has_a_program():
+    declared = tomllib.loads(Path(__file__).with_name("unreleased.toml").read_text("utf-8"))
+    starts = tuple(start for start, table in declared.items() if table.get("defaults"))
+    entries = [entry for entry in changelog_entries(orbit_net.__version__) if entry.startswith(starts)]
+    assert without_program(orbit_net.__version__, entries) == []
+
+
+@pytest.mark.parametrize("version", list(PREVIOUS)[list(PREVIOUS).index("0.8.0") :])
+def test_every_result_that_fails_a_test_of_the_previous_release_has_a_program(version):
+    programs = [program.name for program in PROGRAMS if version in dict(claims(program))]
+    failures = tomllib.loads(ACCEPTED.read_text("utf-8")).get(PREVIOUS[version], [])
+    results = [failure for failure in failures if failure["kind"] != "not public"]
+    assert [failure["reason"] for failure in results if failure.get("program") not in programs] == []
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
@@ -64,7 +87,7 @@ def test_program_names_its_changes_and_a_result_that_each_has_changed(program):
     printed = outputs(program)
     assert claims(program)
     for version, start in claims(program):
-        assert sum(entry.startswith(start) for entry in entries(version)) == 1, start
+        assert sum(entry.startswith(start) for entry in changelog_entries(version)) == 1, start
         assert printed[PREVIOUS[version]] != printed.get(version, printed["now"])
 
 

@@ -1,7 +1,8 @@
-"""Each change of default behaviour is declared, with a test that it harms no healthy program.
+"""Each change that a program can reach is declared, with tests that it mends a fault and harms no healthy program.
 
-A heading of the changelog does not show whether an entry changes default behaviour. So ``unreleased.toml`` has a table
-for every entry. Default values are also compared with those of the previous release, from the git history.
+``unreleased.toml`` has a table for every entry of the changelog. The duties are the same in every section, so it costs
+nothing to say that a change can stop a program. Default values are also compared with those of the previous release,
+from the git history.
 """
 
 import ast
@@ -16,7 +17,7 @@ from website.reference import public
 
 import orbit_net
 from support.defaults import defaults_of, describe, differences
-from support.releases import COMMITS, ROOT, changelog_entries, check_out, run_on
+from support.releases import COMMITS, ROOT, changelog_entries, changelog_sections, check_out, run_on
 
 pytestmark = pytest.mark.once
 
@@ -24,6 +25,7 @@ FILE = Path(__file__).with_name("unreleased.toml")
 DECLARED = tomllib.loads(FILE.read_text("utf-8"))
 VERSION = orbit_net.__version__
 PREVIOUS = [release for release in COMMITS if release != VERSION][-1]
+STOPS = "Can stop a program"
 
 
 def is_test(name):
@@ -35,33 +37,46 @@ def is_test(name):
     return any(isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef) and one.name == function for one in statements)
 
 
-def table_problems(table, *, is_changed):
-    if unknown := table.keys() - {"healthy", "defaults", "unaffected"}:
+def table_problems(table, *, can_stop):
+    if unknown := table.keys() - {"healthy", "regression", "defaults", "unaffected"}:
         yield f"has unknown keys: {sorted(unknown)}"
-    if bool(table.get("healthy")) == bool(table.get("unaffected")):
-        yield "needs either healthy or unaffected"
-    if table.get("unaffected") and (is_changed or table.get("defaults")):
-        yield "changes default behaviour, so it needs healthy"
-    for name in table.get("healthy", ()):
+    if not table.get("unaffected"):
+        if not (table.get("healthy") and table.get("regression")):
+            yield "needs healthy and regression, or else unaffected"
+    elif can_stop or table.keys() & {"healthy", "regression", "defaults"}:
+        yield "affects programs, so it needs healthy and regression instead of unaffected"
+    for name in [*table.get("healthy", ()), *table.get("regression", ())]:
         if not is_test(name):
             yield f"names no test: {name}"
 
 
-def problems(declared, entries, changed):
-    """Return what is wrong with the tables, given all entries and those under "Changed"."""
+def problems(declared, entries, stopping):
+    """Return what is wrong with the tables, given all entries and those that can stop a program."""
     found = [f"needs a table: {entry}" for entry in entries if not entry.startswith(tuple(declared))]
     for start, table in declared.items():
         matches = [entry for entry in entries if entry.startswith(start)]
         if len(matches) != 1:
             found.append(f"[{start!r}] is the start of {len(matches)} entries, not of one")
         else:
-            found += [f"[{start!r}] {problem}" for problem in table_problems(table, is_changed=matches[0] in changed)]
+            found += [f"[{start!r}] {problem}" for problem in table_problems(table, can_stop=matches[0] in stopping)]
     return found
 
 
-def test_every_entry_of_the_changelog_names_a_healthy_program_or_affects_none():
-    found = problems(DECLARED, changelog_entries(VERSION), changelog_entries(VERSION, "Changed"))
+def test_every_entry_of_the_changelog_names_its_tests_or_affects_no_program():
+    found = problems(DECLARED, changelog_entries(VERSION), changelog_entries(VERSION, STOPS))
     assert not found, "\n".join([f"In {FILE.name}:", *found])
+
+
+def test_changelog_leads_with_what_can_stop_a_program_and_groups_the_rest_by_feature():
+    _, sections = changelog_sections(VERSION)
+    assert STOPS not in list(sections)[1:]
+    assert [heading for heading in sections if heading.startswith(("Added", "Changed", "Fixed"))] == []
+
+
+def test_upgrade_page_leads_with_what_can_stop_a_program():
+    page = (ROOT / "docs" / "operations" / "upgrading.md").read_text("utf-8")
+    has_section = f"\n## From {PREVIOUS.removesuffix('.0')}\n\n### {STOPS}\n" in page
+    assert has_section == bool(changelog_entries(VERSION, STOPS))
 
 
 @pytest.mark.slow
@@ -77,30 +92,39 @@ def test_every_changed_default_and_every_new_setting_that_is_on_is_declared(tmp_
 
 # --- the check itself --------------------------------------------------------------------------------
 
-HEALTHY = ["tests/releases/test_unreleased.py::test_complete_table_is_accepted"]
+TESTS = ["tests/releases/test_unreleased.py::test_complete_table_is_accepted"]
+COMPLETE = {"healthy": TESTS, "regression": TESTS}
 
 
-@pytest.mark.parametrize("table", [{"healthy": HEALTHY, "defaults": ["A.b = 1"]}, {"unaffected": "It is a new name."}])
+@pytest.mark.parametrize("table", [COMPLETE | {"defaults": ["A.b = 1"]}, {"unaffected": "It is a new name."}])
 def test_complete_table_is_accepted(table):
     assert problems({"Calls": table}, ["Calls are shed."], []) == []
 
 
+@pytest.mark.parametrize("stopping", [[], ["Calls are shed."]])
 @pytest.mark.parametrize(
-    ("declared", "changed"),
+    ("declared", "count"),
     [
-        ({}, []),
-        ({"Calls": {}}, []),
-        ({"Calls": {"healthy": HEALTHY}, "Actors": {"healthy": HEALTHY}}, []),
-        ({"Calls": {"healthy": HEALTHY, "default": []}}, []),
-        ({"Calls": {"healthy": [f"{HEALTHY[0]}_too"]}}, []),
-        ({"Calls": {"healthy": ["tests/releases/test_unreleased.py::problems"]}}, []),
-        ({"Calls": {"healthy": ["tests/test_gone.py::test_a"]}}, []),
-        ({"Calls": {"unaffected": "It is off.", "defaults": ["A.b = 1"]}}, []),
-        ({"Calls": {"unaffected": "It is off."}}, ["Calls are shed."]),
+        ({"Calls": COMPLETE}, 0),
+        ({}, 1),
+        ({"Calls": {}}, 1),
+        ({"Calls": {"healthy": TESTS}}, 1),
+        ({"Calls": {"regression": TESTS}}, 1),
+        ({"Calls": COMPLETE, "Actors": COMPLETE}, 1),
+        ({"Calls": COMPLETE | {"default": []}}, 1),
+        ({"Calls": COMPLETE | {"healthy": [f"{TESTS[0]}_too"]}}, 1),
+        ({"Calls": COMPLETE | {"healthy": ["tests/releases/test_unreleased.py::problems"]}}, 1),
+        ({"Calls": COMPLETE | {"regression": ["tests/test_gone.py::test_a"]}}, 1),
+        ({"Calls": COMPLETE | {"unaffected": "It is off."}}, 1),
+        ({"Calls": {"unaffected": "It is off.", "defaults": ["A.b = 1"]}}, 1),
     ],
 )
-def test_missing_stale_or_incomplete_table_is_reported(declared, changed):
-    assert len(problems(declared, ["Calls are shed."], changed)) == 1
+def test_missing_stale_or_incomplete_table_is_reported_in_any_section(declared, count, stopping):
+    assert len(problems(declared, ["Calls are shed."], stopping)) == count
+
+
+def test_entry_that_can_stop_a_program_cannot_be_unaffected():
+    assert len(problems({"Calls": {"unaffected": "It is off."}}, ["Calls are shed."], ["Calls are shed."])) == 1
 
 
 def test_differences_are_changed_values_and_new_settings_that_are_on():

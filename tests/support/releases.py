@@ -23,6 +23,7 @@ COMMITS = {
 """The commit of each release since 0.2.0, the oldest first."""
 ALL_COMMITS = ["18dab76", "3c412de", *COMMITS.values()]
 """Every released commit, the oldest first. Each has stored data and generated code in ``tests/releases``."""
+CHANGELOGS = [ROOT / "CHANGELOG.md", ROOT / "docs" / "reference" / "changelog-older.md"]
 
 
 def check_out(commit, folder, *paths):
@@ -47,9 +48,19 @@ def run_on(tree, module, given):
     return done.stdout
 
 
-def changelog_entries(version, heading=""):
-    """Return the entries of a version, each as one line: all, or those whose section starts with ``heading``."""
-    versions = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
+def changelog_sections(version):
+    """Return the text of a version's introduction, and its entries by heading. Each is one line, without "New: "."""
+    versions = [one for path in CHANGELOGS for one in path.read_text("utf-8").split("\n## ")]
     [text] = [one for one in versions if one.startswith(f"[{version}]")]
-    sections = [one for one in text.split("\n### ") if one.startswith(heading)]
-    return [" ".join(entry.split()) for section in sections for entry in section.split("\n- ")[1:]]
+    introduction, *sections = text.split("\n### ")
+    entries = {}
+    for section in sections:
+        heading, *items = section.split("\n- ")
+        entries.setdefault(heading.strip(), []).extend(" ".join(item.split()).removeprefix("New: ") for item in items)
+    return introduction, entries
+
+
+def changelog_entries(version, heading=""):
+    """Return the entries of a version: all, or those whose section starts with ``heading``."""
+    _, sections = changelog_sections(version)
+    return [entry for name, entries in sections.items() if name.startswith(heading) for entry in entries]
