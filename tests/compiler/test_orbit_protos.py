@@ -1,6 +1,7 @@
 """An application's protos import Orbit's, and get the classes of ``orbit_net.proto``."""
 
 import importlib
+import re
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +20,7 @@ from orbit_net.errors import EncodeError
 from orbit_net.orbit_rs import NodeId, NodeIdConverter
 from orbit_net.proto.orbit.shared import NodeIdProto, NodeStatusProto
 from orbit_net.protobuf import descriptor_of, from_google, to_google
+from support.releases import ALL_COMMITS, check_out
 
 SOURCES = Path(__file__).parents[2] / "protos"
 NODE = "orbit/shared/node.proto"
@@ -121,6 +123,37 @@ def test_identical_copy_is_generated_from_a_proto_path_an_input_or_a_descriptor_
     assert "orbit_net.proto" not in copied["depot/__init__.py"]
     assert compile_protos(["protos", NODE]) == copied
     assert compile_protos(["set.binpb"]) == copied
+
+
+def without_comments(folder):
+    for path in folder.rglob("*.proto"):
+        path.write_text(re.sub(r"//.*", "", path.read_text("utf-8")), "utf-8")
+
+
+@pytest.mark.parametrize("commit", [None, *(pytest.param(one, marks=pytest.mark.slow) for one in ALL_COMMITS)])
+def test_copy_of_any_release_is_recognised_by_its_place_and_not_by_its_comments(commit, here):
+    """The copy gets classes of its own, whether its comments are the installed ones, a release's, or none."""
+    source = SOURCES if commit is None else check_out(commit, Path("release"), "protos") / "protos"
+    shutil.copytree(source / "orbit/shared", "copy/orbit/shared")
+    here.add({"protos/depot.proto": WHERE})
+    commented = compile_protos(["protos"], [Path("copy")])
+    without_comments(Path("copy"))
+    bare = compile_protos(["protos"], [Path("copy")])
+    assert commented != bare
+    assert commented.keys() == bare.keys()
+    assert commented["depot/__init__.py"] == bare["depot/__init__.py"]
+    assert "orbit_net.proto" not in bare["depot/__init__.py"]
+    assert all("class NodeIdProto(" in output["orbit/shared/__init__.py"] for output in (commented, bare))
+
+
+def test_copy_with_other_comments_has_the_descriptor_and_the_encoding_of_the_installed_file(here):
+    """Descriptor pools reject two files of one name unless they are equal."""
+    shutil.copytree(SOURCES / "orbit/shared", "copy/orbit/shared")
+    without_comments(Path("copy"))
+    copied = load_protos(Path("copy")).orbit.shared.NodeIdProto
+    assert copied is not NodeIdProto
+    assert descriptor_of(copied).file.serialized_pb == descriptor_of(NodeIdProto).file.serialized_pb
+    assert from_google(to_google(A), copied).key == "a"
 
 
 def test_installed_file_that_imports_a_copy_is_generated_too(here):

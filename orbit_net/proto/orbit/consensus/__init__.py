@@ -24,13 +24,13 @@ __all__ = [
 class AppendEntriesRequestProto(
     _pb.Message, name="orbit.consensus.AppendEntriesRequestProto", pool=default_message_pool
 ):
-    """The leader hands over entries."""
+    """The leader's request to append entries."""
 
     term: "int" = _pb.declare(1, "uint64")
     """The term of the leader."""
 
     leader_id: "str" = _pb.declare(2, "string")
-    """The leader, so that others can send clients to it."""
+    """The leader, so that followers can redirect clients."""
 
     prev_log_index: "int" = _pb.declare(3, "uint64")
     """The index of the entry just before the new ones; 0 before the first."""
@@ -42,56 +42,58 @@ class AppendEntriesRequestProto(
     """The new entries in order; none for a heartbeat."""
 
     leader_commit: "int" = _pb.declare(6, "uint64")
-    """Up to which index the leader has committed."""
+    """The leader's commit index."""
 
     context: "int" = _pb.declare(100, "uint64")
-    """A number that the answer repeats."""
+    """A correlation ID, which the response repeats."""
 
     packed_entries: "bytes" = _pb.declare(101, "bytes")
     """The new entries in a compact form, instead of `entries`."""
 
     admitted_log: "int" = _pb.declare(102, "fixed64")
-    """The log of a newcomer whose word counts from now on; 0 for none."""
+    """The log ID of a member that has caught up, and so counts towards quorums from now on; 0 for none."""
 
 
 @_pb.dataclass
 class AppendEntriesResponseProto(
     _pb.Message, name="orbit.consensus.AppendEntriesResponseProto", pool=default_message_pool
 ):
-    """The answer to the leader."""
+    """The response to AppendEntries or InstallSnapshot."""
 
     term: "int" = _pb.declare(1, "uint64")
-    """The term of the answering node; a leader with an older one steps down."""
+    """The term of the responding node. A leader with an older term steps down."""
 
     success: "bool" = _pb.declare(2, "bool")
-    """True if the log held the entry before the new ones."""
+    """True if the log contained the entry at prev_log_index and prev_log_term."""
 
     follower_id: "str" = _pb.declare(3, "string")
-    """The answering node."""
+    """The responding node."""
 
     last_log_index: "int" = _pb.declare(4, "uint64")
     """The index of the last entry in its log."""
 
     match_index: "int" = _pb.declare(100, "uint64")
-    """On success the last index that agrees with the leader's log, else the last that may."""
+    """On success, the last index that matches the leader's log. Otherwise the last one that may match."""
 
     match_term: "int" = _pb.declare(101, "uint64")
-    """The term of the entry there."""
+    """The term of the entry at match_index."""
 
     rejected_index: "int" = _pb.declare(102, "uint64")
-    """The prev_log_index that did not fit."""
+    """The prev_log_index that did not match."""
 
     context: "int" = _pb.declare(103, "uint64")
-    """The number of the request."""
+    """The request's correlation ID."""
 
     hinted: "bool" = _pb.declare(104, "bool")
-    """True if the fields above are set: the node keeps a log, and success promises what is in it."""
+    """True if the fields from 100 on are set. The node then keeps a log, and success guarantees that the entries are in
+    it.
+    """
 
     log_id: "int" = _pb.declare(105, "fixed64")
-    """The id of the log; a node that has lost its disk comes back with another."""
+    """The log's ID. A node that has lost its disk restarts with another one."""
 
     newcomer: "bool" = _pb.declare(106, "bool")
-    """True: the log of the node may be younger than the cluster, so that it may have forgotten votes and entries."""
+    """True if the node's log may be newer than the cluster, so that it may have lost votes and entries."""
 
 
 @_pb.dataclass
@@ -99,26 +101,26 @@ class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=defa
     """One entry of the log."""
 
     term: "int" = _pb.declare(1, "uint64")
-    """The term of the leader that made the entry."""
+    """The term of the leader that created the entry."""
 
     index: "int" = _pb.declare(2, "uint64")
-    """Its place in the log, from 1."""
+    """The entry's log index, starting at 1."""
 
     command: "str" = _pb.declare(3, "string")
     """The command, as JSON."""
 
     timestamp: "int" = _pb.declare(4, "int64")
-    """When the leader made it, in milliseconds since 1970-01-01 UTC."""
+    """When the leader created the entry, in milliseconds since 1970-01-01 UTC."""
 
     membership: "bytes" = _pb.declare(100, "bytes")
     """The members from this entry on, as JSON; empty unless they change."""
 
     no_op: "bool" = _pb.declare(101, "bool")
-    """True for the entry that only begins a term; its command is "HeartBeat"."""
+    """True for the no-op entry that starts a term; its command is "HeartBeat"."""
 
     context: "dict[str, str]" = _pb.declare(102, "map", map_meta=("string", "string"))
-    """What observers of the proposer say to those of the other nodes, such as "traceparent"; it is not stored. At most 16
-    entries of 4,096 characters together; more are taken for none, and peers that do not know the field go without.
+    """The proposer's propagation context, such as "traceparent"; it is not stored. At most 16 entries, of 4,096
+    characters in all; a larger context is discarded. Peers may ignore the field.
     """
 
 
@@ -145,7 +147,7 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
 
 @_pb.dataclass
 class SnapshotChunkProto(_pb.Message, name="orbit.consensus.SnapshotChunkProto", pool=default_message_pool):
-    """A piece of a snapshot; all but `data` only in the first."""
+    """A chunk of a snapshot. Only the first chunk has fields other than `data`."""
 
     term: "int" = _pb.declare(1, "uint64")
     """The term of the leader."""
@@ -154,7 +156,7 @@ class SnapshotChunkProto(_pb.Message, name="orbit.consensus.SnapshotChunkProto",
     """The leader."""
 
     context: "int" = _pb.declare(3, "uint64")
-    """A number that the answer repeats."""
+    """A correlation ID, which the response repeats."""
 
     last_index: "int" = _pb.declare(4, "uint64")
     """The last index that the snapshot covers."""
@@ -163,7 +165,7 @@ class SnapshotChunkProto(_pb.Message, name="orbit.consensus.SnapshotChunkProto",
     """The term of that entry."""
 
     membership: "bytes" = _pb.declare(6, "bytes")
-    """The members at that place, as JSON."""
+    """The members at that index, as JSON."""
 
     data: "bytes" = _pb.declare(7, "bytes")
     """The next bytes of the state machine."""
@@ -171,7 +173,7 @@ class SnapshotChunkProto(_pb.Message, name="orbit.consensus.SnapshotChunkProto",
 
 @_pb.dataclass
 class TimeoutNowProto(_pb.Message, name="orbit.consensus.TimeoutNowProto", pool=default_message_pool):
-    """The leader hands over leadership: it asks a node to stand for election at once, and tells the others of it."""
+    """A leadership transfer: the leader makes one node start an election immediately, and notifies the others."""
 
     term: "int" = _pb.declare(1, "uint64")
     """The term of the leader."""
@@ -180,12 +182,12 @@ class TimeoutNowProto(_pb.Message, name="orbit.consensus.TimeoutNowProto", pool=
     """The leader."""
 
     successor: "str" = _pb.declare(100, "string")
-    """The node that is to stand; empty for the one that gets the message."""
+    """The transferee; empty if that is the receiver."""
 
 
 @_pb.dataclass
 class VoteRequestProto(_pb.Message, name="orbit.consensus.VoteRequestProto", pool=default_message_pool):
-    """A candidate asks for a vote."""
+    """A candidate requests a vote."""
 
     term: "int" = _pb.declare(1, "uint64")
     """The term of the candidate."""
@@ -200,51 +202,53 @@ class VoteRequestProto(_pb.Message, name="orbit.consensus.VoteRequestProto", poo
     """The term of that entry; 0 if the log is empty."""
 
     pre_vote: "bool" = _pb.declare(100, "bool")
-    """True to ask only whether the vote would be given; nobody changes its term."""
+    """True for a pre-vote, which only checks whether the vote would be granted, and changes no term."""
 
     transfer: "bool" = _pb.declare(101, "bool")
-    """True if the leader itself asked for this election."""
+    """True if the election is part of a leadership transfer."""
 
     context: "int" = _pb.declare(102, "uint64")
-    """A number that the answer repeats."""
+    """A correlation ID, which the response repeats."""
 
     keeps_log: "bool" = _pb.declare(103, "bool")
-    """True: the candidate keeps a log, so that it can lead one."""
+    """True if the candidate keeps a log, and so can be the leader."""
 
     claim: "int" = _pb.declare(104, "fixed64")
-    """What somebody unknown gives as the number of the cluster: is it right? 0 for no question."""
+    """A cluster ID that an unauthenticated peer has presented, for the receiver to verify; 0 for none."""
 
 
 @_pb.dataclass
 class VoteResponseProto(_pb.Message, name="orbit.consensus.VoteResponseProto", pool=default_message_pool):
-    """The answer to a candidate."""
+    """The response to a vote request."""
 
     term: "int" = _pb.declare(1, "uint64")
-    """The term of the answering node; a candidate with an older one steps down."""
+    """The term of the responding node. A candidate with an older term steps down."""
 
     vote_granted: "bool" = _pb.declare(2, "bool")
-    """True if the candidate has the vote."""
+    """True if the vote is granted."""
 
     voter_id: "str" = _pb.declare(3, "string")
-    """The answering node."""
+    """The responding node."""
 
     pre_vote: "bool" = _pb.declare(100, "bool")
-    """True in the answer to a pre-vote."""
+    """True in the response to a pre-vote."""
 
     context: "int" = _pb.declare(101, "uint64")
-    """The number of the request."""
+    """The request's correlation ID."""
 
     keeps_log: "bool" = _pb.declare(102, "bool")
-    """True: the node keeps its log and its vote, so that its vote is the only one of the term."""
+    """True if the node keeps its log and its vote, and so votes only once in each term."""
 
     newcomer: "bool" = _pb.declare(103, "bool")
-    """True: the log of the node may be younger than the cluster, so that it may have forgotten votes and entries."""
+    """True if the node's log may be newer than the cluster, so that it may have lost votes and entries."""
 
     claim: "int" = _pb.declare(104, "fixed64")
-    """The claim of the request if that is the number of the cluster, else 0."""
+    """The request's `claim` if that is the cluster ID, or else 0."""
 
     has_log: "bool" = _pb.declare(105, "bool")
-    """True: the candidate's log is empty and that of the node is not, so the candidate must not found a cluster."""
+    """True if the candidate's log is empty and the responding node's is not. The candidate must then not bootstrap a
+    cluster.
+    """
 
 
 _pb.register_files(

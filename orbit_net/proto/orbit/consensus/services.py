@@ -29,7 +29,7 @@ class RaftConsensusStub(Stub):
     """The two calls of Raft (Ongaro and Ousterhout, figure 2)."""
 
     def request_vote(self, request: VoteRequestProto, **options: Unpack[CallOptions]) -> UnaryCall[VoteResponseProto]:
-        """A candidate asks for a vote."""
+        """A candidate requests a vote."""
         return self._unary_unary(
             "/orbit.consensus.RaftConsensus/RequestVote",
             request,
@@ -41,7 +41,7 @@ class RaftConsensusStub(Stub):
     def append_entries(
         self, request: AppendEntriesRequestProto, **options: Unpack[CallOptions]
     ) -> UnaryCall[AppendEntriesResponseProto]:
-        """The leader hands over entries, or none as a heartbeat."""
+        """The leader replicates entries, or sends none as a heartbeat."""
         return self._unary_unary(
             "/orbit.consensus.RaftConsensus/AppendEntries",
             request,
@@ -65,8 +65,8 @@ class RaftConsensusStub(Stub):
         requests: Iterable[PeerMessageProto] | AsyncIterable[PeerMessageProto] | None = None,
         **options: Unpack[CallOptions],
     ) -> ClientStream[PeerMessageProto, PeerMessageProto] | ResponseStream[PeerMessageProto]:
-        """Everything small between two nodes, in order and without waiting for answers; answers come back on the same call.
-        A peer that refuses it with UNIMPLEMENTED is asked by RequestVote and AppendEntries, one call at a time.
+        """Pipelines all messages except snapshots, in order. The responses arrive on the same stream. A peer that rejects it
+        with UNIMPLEMENTED gets RequestVote and AppendEntries instead, one call at a time.
         """
         return self._stream_stream(
             "/orbit.consensus.RaftConsensus/Exchange", PeerMessageProto, PeerMessageProto, requests, **options
@@ -75,7 +75,7 @@ class RaftConsensusStub(Stub):
     def install_snapshot(
         self, requests: Iterable[SnapshotChunkProto] | AsyncIterable[SnapshotChunkProto], **options: Unpack[CallOptions]
     ) -> UnaryCall[AppendEntriesResponseProto]:
-        """The leader hands over a snapshot in pieces; it is installed when all of them are there."""
+        """The leader sends a snapshot in chunks. It is installed once all of them have arrived."""
         return self._stream_unary(
             "/orbit.consensus.RaftConsensus/InstallSnapshot",
             requests,
@@ -89,23 +89,23 @@ class RaftConsensusBase(Service):
     """The two calls of Raft (Ongaro and Ousterhout, figure 2)."""
 
     async def request_vote(self, request: VoteRequestProto) -> VoteResponseProto:
-        """A candidate asks for a vote."""
+        """A candidate requests a vote."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.consensus.RaftConsensus/RequestVote is not implemented")
 
     async def append_entries(self, request: AppendEntriesRequestProto) -> AppendEntriesResponseProto:
-        """The leader hands over entries, or none as a heartbeat."""
+        """The leader replicates entries, or sends none as a heartbeat."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.consensus.RaftConsensus/AppendEntries is not implemented")
 
     def exchange(
         self, stream: ServerStream[PeerMessageProto, PeerMessageProto]
     ) -> Awaitable[None] | AsyncIterator[PeerMessageProto]:
-        """Everything small between two nodes, in order and without waiting for answers; answers come back on the same call.
-        A peer that refuses it with UNIMPLEMENTED is asked by RequestVote and AppendEntries, one call at a time.
+        """Pipelines all messages except snapshots, in order. The responses arrive on the same stream. A peer that rejects it
+        with UNIMPLEMENTED gets RequestVote and AppendEntries instead, one call at a time.
         """
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.consensus.RaftConsensus/Exchange is not implemented")
 
     async def install_snapshot(self, requests: AsyncIterator[SnapshotChunkProto]) -> AppendEntriesResponseProto:
-        """The leader hands over a snapshot in pieces; it is installed when all of them are there."""
+        """The leader sends a snapshot in chunks. It is installed once all of them have arrived."""
         raise GRPCError(
             Status.UNIMPLEMENTED, "Method /orbit.consensus.RaftConsensus/InstallSnapshot is not implemented"
         )

@@ -26,7 +26,7 @@ class RaftConsensusStub(Stub):
     """The two calls of Raft (Ongaro and Ousterhout, figure 2)."""
 
     def request_vote(self, request: VoteRequestProto, **options: Unpack[CallOptions]) -> VoteResponseProto:
-        """A candidate asks for a vote."""
+        """A candidate requests a vote."""
         return self._unary_unary(
             "/orbit.consensus.RaftConsensus/RequestVote",
             request,
@@ -38,7 +38,7 @@ class RaftConsensusStub(Stub):
     def append_entries(
         self, request: AppendEntriesRequestProto, **options: Unpack[CallOptions]
     ) -> AppendEntriesResponseProto:
-        """The leader hands over entries, or none as a heartbeat."""
+        """The leader replicates entries, or sends none as a heartbeat."""
         return self._unary_unary(
             "/orbit.consensus.RaftConsensus/AppendEntries",
             request,
@@ -60,8 +60,8 @@ class RaftConsensusStub(Stub):
     def exchange(
         self, requests: Iterable[PeerMessageProto] | None = None, **options: Unpack[CallOptions]
     ) -> ClientStream[PeerMessageProto, PeerMessageProto] | ResponseStream[PeerMessageProto]:
-        """Everything small between two nodes, in order and without waiting for answers; answers come back on the same call.
-        A peer that refuses it with UNIMPLEMENTED is asked by RequestVote and AppendEntries, one call at a time.
+        """Pipelines all messages except snapshots, in order. The responses arrive on the same stream. A peer that rejects it
+        with UNIMPLEMENTED gets RequestVote and AppendEntries instead, one call at a time.
         """
         return self._stream_stream(
             "/orbit.consensus.RaftConsensus/Exchange", PeerMessageProto, PeerMessageProto, requests, **options
@@ -70,7 +70,7 @@ class RaftConsensusStub(Stub):
     def install_snapshot(
         self, requests: Iterable[SnapshotChunkProto], **options: Unpack[CallOptions]
     ) -> AppendEntriesResponseProto:
-        """The leader hands over a snapshot in pieces; it is installed when all of them are there."""
+        """The leader sends a snapshot in chunks. It is installed once all of them have arrived."""
         return self._stream_unary(
             "/orbit.consensus.RaftConsensus/InstallSnapshot",
             requests,

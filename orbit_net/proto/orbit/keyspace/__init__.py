@@ -11,21 +11,21 @@ __all__ = ["GrantedLease", "SnapshotPart"]
 
 @_pb.dataclass
 class GrantedLease(_pb.Message, name="orbit.keyspace.GrantedLease", pool=default_message_pool):
-    """A lease, without its clock: that is the leader's."""
+    """A lease without its expiry time, which only the leader tracks."""
 
     id: "int" = _pb.declare(1, "int64")
-    """Its number."""
+    """The lease's ID."""
 
     ttl: "int" = _pb.declare(2, "int64")
-    """How long it lives without being prolonged, in seconds."""
+    """The lease's time to live, in seconds."""
 
 
 @_pb.dataclass
 class SnapshotPart(_pb.Message, name="orbit.keyspace.SnapshotPart", pool=default_message_pool):
-    """A part of a snapshot. Parts follow each other, each with its length before it, in four bytes, the lowest first."""
+    """A part of a snapshot. Each part is preceded by its length, in four little-endian bytes."""
 
     revision: "int" = _pb.declare(1, "int64")
-    """The revision of the store. It stands in the first part, as does the next."""
+    """The revision of the store. This field and the next are in the first part."""
 
     compacted: "int" = _pb.declare(2, "int64")
     """The oldest revision that can be read."""
@@ -37,10 +37,10 @@ class SnapshotPart(_pb.Message, name="orbit.keyspace.SnapshotPart", pool=default
     """Keys as they were at the oldest revision."""
 
     changes: "list[mvccpb.KeyValue]" = _pb.declare(5, "message", repeated=True)
-    """The versions of keys that were made since, that revision's own included, in order; a deleted key has the version 0."""
+    """The later versions of keys in order, including those of the oldest revision. A deleted key has the version 0."""
 
     end: "bool" = _pb.declare(6, "bool")
-    """This is the last part; what follows is no more than padding."""
+    """True in the last part. Anything after it is padding."""
 
 
 from ... import mvccpb

@@ -57,7 +57,7 @@ __all__ = [
 
 
 class NodePhase(_pb.Enum):
-    """What a node is doing."""
+    """The lifecycle phase of a node."""
 
     __proto_name__ = "orbit.node.NodePhase"
     __proto_values__ = {
@@ -71,13 +71,13 @@ class NodePhase(_pb.Enum):
     """Not known."""
 
     STARTING = 1
-    """It opens its parts."""
+    """The node is starting."""
 
     SERVING = 2
-    """It serves."""
+    """The node is serving."""
 
     DRAINING = 3
-    """It leaves: nothing new begins on it."""
+    """The node is shutting down, and starts no new work."""
 
 
 @_pb.dataclass
@@ -121,7 +121,7 @@ class ActorReport(_pb.Message, name="orbit.node.ActorReport", pool=default_messa
     """The type."""
 
     active: "int" = _pb.declare(2, "uint64")
-    """How many live on the node now."""
+    """The number of active actors on the node."""
 
     invocations: "dict[str, int]" = _pb.declare(3, "map", map_meta=("string", "uint64"))
     """Invocations that have ended, by their outcome."""
@@ -138,7 +138,9 @@ class BackupRequest(_pb.Message, name="orbit.node.BackupRequest", pool=default_m
     """Starts the next step of a backup."""
 
     actors: "bool" = _pb.declare(1, "bool")
-    """In the first request: also send the records of durable actors, unless the key space has them. One node is asked."""
+    """In the first request: also send the records of durable actors, unless the key space has them. It is set for only
+    one node.
+    """
 
 
 @_pb.dataclass
@@ -168,7 +170,7 @@ class CheckSchemaResponse(_pb.Message, name="orbit.node.CheckSchemaResponse", po
 
 @_pb.dataclass
 class DrainRequest(_pb.Message, name="orbit.node.DrainRequest", pool=default_message_pool):
-    """Has a node leave."""
+    """Requests a graceful shutdown."""
 
 
 @_pb.dataclass
@@ -184,13 +186,13 @@ class FailingPeerReport(_pb.Message, name="orbit.node.FailingPeerReport", pool=d
     """A peer to which a node's connections fail."""
 
     node_id: "str" = _pb.declare(1, "string")
-    """Its name."""
+    """The node's name."""
 
     address: "str" = _pb.declare(2, "string")
     """Its address, as `host:port`; empty if the node no longer has one."""
 
     seconds: "float" = _pb.declare(3, "double")
-    """Seconds since they began to fail."""
+    """Seconds since the connections started to fail."""
 
 
 @_pb.dataclass
@@ -223,7 +225,7 @@ class GetHomesResponse(_pb.Message, name="orbit.node.GetHomesResponse", pool=def
 
 @_pb.dataclass
 class GetReportRequest(_pb.Message, name="orbit.node.GetReportRequest", pool=default_message_pool):
-    """Asks how a node is."""
+    """Requests a node's status."""
 
     refresh: "bool" = _pb.declare(1, "bool")
     """Whether the node first reads the stored schemas, so that its warnings about them are current."""
@@ -231,10 +233,10 @@ class GetReportRequest(_pb.Message, name="orbit.node.GetReportRequest", pool=def
 
 @_pb.dataclass
 class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=default_message_pool):
-    """A node as it sees itself. Counts begin with the node; who wants a rate asks twice."""
+    """A node's own status. Counters are cumulative since its start, so a rate needs two reports."""
 
     node_id: "str" = _pb.declare(1, "string")
-    """Its name."""
+    """The node's name."""
 
     namespace: "str" = _pb.declare(2, "string")
     """The namespace of the name."""
@@ -243,34 +245,34 @@ class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=d
     """The version of orbit_net."""
 
     address: "str" = _pb.declare(4, "string")
-    """Where it listens, as `host:port`."""
+    """The node's address, as `host:port`."""
 
     uptime: "float" = _pb.declare(5, "double")
-    """Seconds since it began."""
+    """The uptime, in seconds."""
 
     phase: "NodePhase" = _pb.declare(6, "enum", default_factory=lambda: NodePhase(0))
-    """What it is doing."""
+    """The lifecycle phase."""
 
     not_ready: "list[str]" = _pb.declare(7, "string", repeated=True)
-    """Why it is not ready, a reason each; none when it is."""
+    """The reasons why the node is not ready; empty if it is."""
 
     raft: "RaftReport | None" = _pb.declare(8, "message", optional=True)
-    """Its part in the consensus; absent where there is none."""
+    """The node's Raft state; absent without Raft."""
 
     members: "list[MemberReport]" = _pb.declare(9, "message", repeated=True)
-    """The nodes that its directory has, itself among them."""
+    """The nodes in its directory, including itself."""
 
     links: "list[LinkReport]" = _pb.declare(10, "message", repeated=True)
-    """Its connections to others."""
+    """The node's outgoing connections."""
 
     methods: "list[MethodReport]" = _pb.declare(11, "message", repeated=True)
-    """The methods that it was asked for."""
+    """The statistics of the methods that it has served."""
 
     actors: "list[ActorReport]" = _pb.declare(12, "message", repeated=True)
-    """The actors that live on it, by type."""
+    """The actors that it hosts, by type."""
 
     transactions: "TransactionReport | None" = _pb.declare(13, "message", optional=True)
-    """Its part in transactions; absent where it takes none."""
+    """The node's transaction statistics; absent without two-phase commit."""
 
     degraded: "list[str]" = _pb.declare(20, "string", repeated=True)
     """Why transactional state or the state store is unavailable although the node may be ready, a reason each."""
@@ -350,18 +352,18 @@ class LatencyReport(_pb.Message, name="orbit.node.LatencyReport", pool=default_m
     """The upper bounds in seconds, ascending; the last count has none."""
 
     counts: "list[int]" = _pb.declare(2, "uint64", repeated=True)
-    """How many were within each bound and above the one before."""
+    """The number of samples in each bucket; not cumulative."""
 
     sum: "float" = _pb.declare(3, "double")
-    """The seconds of all together."""
+    """The sum of all samples, in seconds."""
 
 
 @_pb.dataclass
 class LinkReport(_pb.Message, name="orbit.node.LinkReport", pool=default_message_pool):
-    """What goes to one endpoint."""
+    """The state and call statistics of one endpoint."""
 
     target: "str" = _pb.declare(1, "string")
-    """Where it goes."""
+    """The endpoint's address."""
 
     state: "str" = _pb.declare(2, "string")
     """`idle`, `connecting`, `ready`, `transient failure` or `shutdown`."""
@@ -373,10 +375,10 @@ class LinkReport(_pb.Message, name="orbit.node.LinkReport", pool=default_message
     """Calls that have ended."""
 
     errors: "int" = _pb.declare(5, "uint64")
-    """Those of them that have failed."""
+    """The calls that have failed."""
 
     latency: "LatencyReport | None" = _pb.declare(6, "message", optional=True)
-    """How long they took."""
+    """The latency of the calls."""
 
 
 @_pb.dataclass
@@ -409,16 +411,16 @@ class ListActorsResponse(_pb.Message, name="orbit.node.ListActorsResponse", pool
 
 @_pb.dataclass
 class ListTransactionsRequest(_pb.Message, name="orbit.node.ListTransactionsRequest", pool=default_message_pool):
-    """Asks for the transactions of a node."""
+    """Requests the open transactions of a node."""
 
     in_doubt: "bool" = _pb.declare(1, "bool")
-    """Only those whose decision its actors wait for."""
+    """Only in-doubt transactions."""
 
     limit: "int" = _pb.declare(2, "uint32")
-    """At most so many; 0 for 1,000."""
+    """The maximum number of transactions; 0 for 1,000."""
 
     id_prefix: "str" = _pb.declare(3, "string")
-    """Only those whose id starts with this text."""
+    """Only transactions whose ID starts with this text."""
 
 
 @_pb.dataclass
@@ -426,7 +428,7 @@ class ListTransactionsResponse(_pb.Message, name="orbit.node.ListTransactionsRes
     """The transactions of a node."""
 
     transactions: "list[OpenTransactionReport]" = _pb.declare(1, "message", repeated=True)
-    """The oldest first."""
+    """The transactions, the oldest first."""
 
     more: "bool" = _pb.declare(2, "bool")
     """Whether there are more."""
@@ -454,10 +456,10 @@ class MemberReport(_pb.Message, name="orbit.node.MemberReport", pool=default_mes
     """A node in the directory."""
 
     node_id: "str" = _pb.declare(1, "string")
-    """Its name."""
+    """The node's name."""
 
     address: "str" = _pb.declare(2, "string")
-    """Where it listens, as `host:port`."""
+    """The node's address, as `host:port`."""
 
     status: "str" = _pb.declare(3, "string")
     """`ACTIVE`, `DRAINING` or `STOPPED`."""
@@ -468,7 +470,7 @@ class MemberReport(_pb.Message, name="orbit.node.MemberReport", pool=default_mes
 
 @_pb.dataclass
 class MethodReport(_pb.Message, name="orbit.node.MethodReport", pool=default_message_pool):
-    """What one method was asked for."""
+    """The call statistics of one method."""
 
     method: "str" = _pb.declare(1, "string")
     """`/package.Service/Method`."""
@@ -477,7 +479,7 @@ class MethodReport(_pb.Message, name="orbit.node.MethodReport", pool=default_mes
     """Calls that have ended, by the name of their status."""
 
     latency: "LatencyReport | None" = _pb.declare(3, "message", optional=True)
-    """How long they took."""
+    """The latency of the calls."""
 
 
 @_pb.dataclass
@@ -527,47 +529,47 @@ class OpenTransactionReport(_pb.Message, name="orbit.node.OpenTransactionReport"
     """A transaction that has not ended on a node."""
 
     transaction_id: "str" = _pb.declare(1, "string")
-    """Its id, as `orbit-net tx` takes it."""
+    """The transaction's ID, as `orbit-net tx` takes it."""
 
     coordinator: "str" = _pb.declare(2, "string")
     """The node that coordinates it."""
 
     role: "str" = _pb.declare(3, "string")
-    """`coordinator` or `participant`: the part of the node that tells."""
+    """The role of the reporting node: `coordinator` or `participant`."""
 
     phase: "str" = _pb.declare(4, "string")
-    """How far it has come."""
+    """The transaction's phase."""
 
     age: "float" = _pb.declare(5, "double")
-    """Seconds since it began there."""
+    """Seconds since the transaction started on this node."""
 
     actors: "list[str]" = _pb.declare(6, "string", repeated=True)
-    """The actors that take part, as `Type/key`; of a participant those that live there."""
+    """The participants, as `Type/key`. A node in the role `participant` lists only its own."""
 
     created_at: "int" = _pb.declare(7, "int64")
-    """When its coordinator began it, in milliseconds since 1970; part of its ID in GetTransactionStatus."""
+    """When its coordinator started it, in milliseconds since 1970; part of its ID in GetTransactionStatus."""
 
 
 @_pb.dataclass
 class RaftMemberReport(_pb.Message, name="orbit.node.RaftMemberReport", pool=default_message_pool):
-    """One member of the consensus, as another one sees it."""
+    """One Raft member, as the reporting node sees it."""
 
     node_id: "str" = _pb.declare(1, "string")
-    """Its name."""
+    """The node's name."""
 
     votes: "bool" = _pb.declare(2, "bool")
-    """Whether it votes."""
+    """Whether the member is a voter."""
 
     match_index: "int" = _pb.declare(3, "uint64")
-    """The last entry that it is known to have; 0 unless the leader tells."""
+    """The member's match index; 0 unless the reporting node is the leader."""
 
     address: "str" = _pb.declare(4, "string")
-    """Where it listens, as `host:port`; empty if that is not known, and up to release 0.5.0."""
+    """The member's address, as `host:port`; empty if that is not known, and up to release 0.5.0."""
 
 
 @_pb.dataclass
 class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message_pool):
-    """The part of a node in the consensus."""
+    """The Raft state of a node."""
 
     role: "str" = _pb.declare(1, "string")
     """`leader`, `follower`, `candidate` or `learner`."""
@@ -582,13 +584,13 @@ class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message
     """The index of the last entry of its log."""
 
     commit_index: "int" = _pb.declare(5, "uint64")
-    """The last entry that is committed, as far as it knows."""
+    """The node's commit index."""
 
     applied_index: "int" = _pb.declare(6, "uint64")
     """The last entry that its state machine has applied."""
 
     members: "list[RaftMemberReport]" = _pb.declare(7, "message", repeated=True)
-    """The members, and, of a leader, how far each has followed."""
+    """The members. A leader also reports the replication progress of each."""
 
     catching_up: "bool" = _pb.declare(8, "bool")
     """Whether the node has yet to catch up with the leader. Releases up to 0.3.0 do not set it."""
@@ -602,7 +604,7 @@ class ReachReport(_pb.Message, name="orbit.node.ReachReport", pool=default_messa
     """The peers to which its connections fail."""
 
     withdrawn: "bool" = _pb.declare(2, "bool")
-    """Whether it has given up its actors and its leadership, because the other nodes cannot connect to it."""
+    """Whether it has handed over its actors and its leadership, because the other nodes cannot connect to it."""
 
 
 @_pb.dataclass
@@ -648,10 +650,10 @@ class RepairStateResponse(_pb.Message, name="orbit.node.RepairStateResponse", po
 
 @_pb.dataclass
 class ResolveTransactionRequest(_pb.Message, name="orbit.node.ResolveTransactionRequest", pool=default_message_pool):
-    """Ends a transaction in doubt."""
+    """Resolves an in-doubt transaction."""
 
     transaction_id: "str" = _pb.declare(1, "string")
-    """Its id."""
+    """The transaction's ID."""
 
     commit: "bool" = _pb.declare(2, "bool")
     """True to commit, false to abort."""
@@ -659,10 +661,12 @@ class ResolveTransactionRequest(_pb.Message, name="orbit.node.ResolveTransaction
 
 @_pb.dataclass
 class ResolveTransactionResponse(_pb.Message, name="orbit.node.ResolveTransactionResponse", pool=default_message_pool):
-    """What became of it. A transaction of which the coordinator knows better is refused with FAILED_PRECONDITION, and that."""
+    """The result of a resolution. If the coordinator has the transaction's state, the call instead fails with
+    FAILED_PRECONDITION, and reports that state.
+    """
 
     actors: "list[str]" = _pb.declare(1, "string", repeated=True)
-    """The actors whose part was ended, as `Type/key`."""
+    """The participants that were resolved, as `Type/key`."""
 
 
 @_pb.dataclass
@@ -741,22 +745,22 @@ class StoreReport(_pb.Message, name="orbit.node.StoreReport", pool=default_messa
 
 @_pb.dataclass
 class TransactionReport(_pb.Message, name="orbit.node.TransactionReport", pool=default_message_pool):
-    """The part of a node in transactions."""
+    """The two-phase commit statistics of a node."""
 
     coordinated: "int" = _pb.declare(1, "uint64")
-    """Those that it coordinates and that have not ended."""
+    """The open transactions that the node coordinates."""
 
     committed: "int" = _pb.declare(2, "uint64")
-    """Those that it has coordinated and that were committed."""
+    """The transactions that it has committed as the coordinator."""
 
     aborted: "int" = _pb.declare(3, "uint64")
-    """Those that it has coordinated and that were aborted."""
+    """The transactions that it has aborted as the coordinator."""
 
     in_doubt: "int" = _pb.declare(4, "uint64")
-    """Those in which its actors have said yes, and wait for the decision."""
+    """The in-doubt transactions: its actors have voted yes, and wait for the decision."""
 
     oldest_in_doubt: "float" = _pb.declare(5, "double")
-    """How long the oldest of these waits, in seconds."""
+    """The age of the oldest in-doubt transaction, in seconds."""
 
 
 _pb.register_files(

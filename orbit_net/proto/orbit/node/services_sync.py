@@ -85,18 +85,18 @@ class HomesServiceStub(Stub):
     def backup(
         self, requests: Iterable[BackupRequest] | None = None, **options: Unpack[CallOptions]
     ) -> ClientStream[BackupRequest, StatePart] | ResponseStream[StatePart]:
-        """Takes the node's part of a backup in four steps: hold new transactions, refuse votes, capture the state, resume
-        and send it. Each request starts a step. The first three are answered by one empty part each, and the caller
-        starts a step only when all nodes have answered the one before. The node also resumes when the call ends.
+        """Takes the node's part of a backup in four steps: hold new transactions, reject votes, capture the state, resume and
+        send it. Each request starts a step. The first three get one empty part each as their response, and the caller
+        starts a step only when all nodes have responded to the one before. The node also resumes when the call ends.
         """
         return self._stream_stream("/orbit.node.HomesService/Backup", BackupRequest, StatePart, requests, **options)
 
 
 class OperatorServiceStub(Stub):
-    """Serves operators, not nodes; who may call it is for the node's security to say."""
+    """The service for operators. The node's security settings decide who may call it."""
 
     def get_report(self, request: GetReportRequest, **options: Unpack[CallOptions]) -> GetReportResponse:
-        """Tells how the node is now."""
+        """Returns the node's current status."""
         return self._unary_unary(
             "/orbit.node.OperatorService/GetReport",
             request,
@@ -120,7 +120,7 @@ class OperatorServiceStub(Stub):
     def resolve_transaction(
         self, request: ResolveTransactionRequest, **options: Unpack[CallOptions]
     ) -> ResolveTransactionResponse:
-        """Ends a transaction in doubt on this node, by the operator's word."""
+        """Resolves an in-doubt transaction on this node with the operator's decision."""
         return self._unary_unary(
             "/orbit.node.OperatorService/ResolveTransaction",
             request,
@@ -130,7 +130,7 @@ class OperatorServiceStub(Stub):
         )
 
     def drain(self, request: DrainRequest, **options: Unpack[CallOptions]) -> DrainResponse:
-        """Has the node leave the cluster, as SIGTERM does. Answers when it has begun to."""
+        """Starts a graceful shutdown, as SIGTERM does. Responds once it has started."""
         return self._unary_unary(
             "/orbit.node.OperatorService/Drain", request, DrainResponse, request_type=DrainRequest, **options
         )

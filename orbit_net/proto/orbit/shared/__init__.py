@@ -43,48 +43,48 @@ __all__ = [
 
 
 class HealthCheckResponseServingStatus(_pb.Enum):
-    """What a service can be."""
+    """The possible serving statuses."""
 
     __proto_name__ = "orbit.shared.HealthCheckResponse.ServingStatus"
 
     UNKNOWN = 0
-    """Nothing is known yet."""
+    """The status is not known yet."""
 
     SERVING = 1
-    """It takes requests."""
+    """The service accepts requests."""
 
     NOT_SERVING = 2
-    """It is there and takes no requests."""
+    """The service is registered, but does not accept requests."""
 
     SERVICE_UNKNOWN = 3
-    """No such service is registered; only Watch says this."""
+    """No such service is registered. Only Watch returns this."""
 
 
 class InvocationReasonProto(_pb.Enum):
-    """Why an invocation request comes."""
+    """The origin of an invocation request."""
 
     __proto_name__ = "orbit.shared.InvocationReasonProto"
 
     INVOCATION = 0
-    """A caller asked for it."""
+    """The request comes from its caller."""
 
     REROUTED = 1
-    """Another node got it first and did not host the actor."""
+    """A node that does not host the actor has forwarded the request."""
 
 
 class NodeStatusProto(_pb.Enum):
-    """Whether a node takes work."""
+    """The lifecycle status of a node."""
 
     __proto_name__ = "orbit.shared.NodeStatusProto"
 
     ACTIVE = 0
-    """It hosts actors and takes new ones."""
+    """The node hosts actors and accepts new ones."""
 
     DRAINING = 1
-    """It finishes what it has and takes nothing new."""
+    """The node finishes its current work and accepts no new work."""
 
     STOPPED = 2
-    """It does no work any more."""
+    """The node has stopped."""
 
 
 @_pb.dataclass
@@ -117,12 +117,12 @@ class AddressableLeaseProto(_pb.Message, name="orbit.shared.AddressableLeaseProt
     expires_at: "datetime.datetime | None" = _pb.declare(
         3, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    """From this moment on, the lease is void and another node may take the actor."""
+    """When the lease expires. Another node may then host the actor."""
 
     renew_at: "datetime.datetime | None" = _pb.declare(
         4, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    """From this moment on, the holder should ask for a new lease."""
+    """When the holder should renew the lease."""
 
 
 @_pb.dataclass
@@ -130,17 +130,17 @@ class AddressableReferenceProto(_pb.Message, name="orbit.shared.AddressableRefer
     """The name of one actor: its type and its key."""
 
     addressable_type: "str" = _pb.declare(1, "string")
-    """The type of the actor, as its nodes announce it."""
+    """The actor type, as nodes list it in their capabilities."""
 
     key: "KeyProto | None" = _pb.declare(2, "message", optional=True)
-    """Which actor of that type."""
+    """The actor's key within that type."""
 
 
 @_pb.dataclass
 class ConnectionInfoRequestProto(
     _pb.Message, name="orbit.shared.ConnectionInfoRequestProto", pool=default_message_pool
 ):
-    """Asks a node who it is."""
+    """Requests a node's ID."""
 
     source: "NodeIdProto | None" = _pb.declare(100, "message", optional=True)
     """The requesting node; absent for a client. This and the following fields are for GetConnectionInfo only."""
@@ -152,20 +152,20 @@ class ConnectionInfoRequestProto(
     """Whether the response should contain the node's wait-for edges."""
 
     reach: "ReachQueryProto | None" = _pb.declare(103, "message", optional=True)
-    """Asks whether the responding node can connect to the requesting one."""
+    """Queries whether the responding node can connect to the requesting one."""
 
 
 @_pb.dataclass
 class ConnectionInfoResponseProto(
     _pb.Message, name="orbit.shared.ConnectionInfoResponseProto", pool=default_message_pool
 ):
-    """Says who a node is."""
+    """A node's ID and status."""
 
     node_id: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
-    """The identity of the answering node."""
+    """The ID of the responding node."""
 
     status: "NodeStatusProto" = _pb.declare(100, "enum", default_factory=lambda: NodeStatusProto(0))
-    """Whether the node takes work; ACTIVE as well where it does not say."""
+    """Whether the node accepts new work. A node that does not set it counts as ACTIVE."""
 
     hosted: "list[int]" = _pb.declare(101, "uint32", repeated=True)
     """Indexes into the request's `activating` of the actors that this node hosts: their invocations are forwarded to it."""
@@ -185,15 +185,15 @@ class ErrorProto(_pb.Message, name="orbit.shared.ErrorProto", pool=default_messa
     """Why a message could not be handled."""
 
     description: "str" = _pb.declare(1, "string")
-    """What went wrong, for a person to read."""
+    """A human-readable description of the error."""
 
     status: "int" = _pb.declare(100, "int32")
-    """The status of gRPC that says the same: 8 (RESOURCE_EXHAUSTED) when there was no room; 0 where there is none."""
+    """The equivalent gRPC status code, such as 8 (RESOURCE_EXHAUSTED) if a limit was reached; 0 if there is none."""
 
 
 @_pb.dataclass
 class HealthCheckRequest(_pb.Message, name="orbit.shared.HealthCheckRequest", pool=default_message_pool):
-    """Names the service that is asked about."""
+    """Selects the service to check."""
 
     service: "str" = _pb.declare(1, "string")
     """The full name of a service; empty means the node as a whole."""
@@ -201,20 +201,20 @@ class HealthCheckRequest(_pb.Message, name="orbit.shared.HealthCheckRequest", po
 
 @_pb.dataclass
 class HealthCheckResponse(_pb.Message, name="orbit.shared.HealthCheckResponse", pool=default_message_pool):
-    """The state of a service."""
+    """The serving status of a service."""
 
     status: "HealthCheckResponseServingStatus" = _pb.declare(
         1, "enum", default_factory=lambda: HealthCheckResponseServingStatus(0)
     )
-    """The state now."""
+    """The current state."""
 
 
 @_pb.dataclass
 class InvocationRequestProto(_pb.Message, name="orbit.shared.InvocationRequestProto", pool=default_message_pool):
-    """Asks an actor to run a method."""
+    """Invokes a method of an actor."""
 
     reference: "AddressableReferenceProto | None" = _pb.declare(1, "message", optional=True)
-    """The actor that is meant."""
+    """The target actor."""
 
     method: "str" = _pb.declare(2, "string")
     """The name of the method."""
@@ -223,21 +223,21 @@ class InvocationRequestProto(_pb.Message, name="orbit.shared.InvocationRequestPr
     """The arguments of the method, as JSON."""
 
     reason: "InvocationReasonProto" = _pb.declare(4, "enum", default_factory=lambda: InvocationReasonProto(0))
-    """Why this request comes."""
+    """Whether the request is original or forwarded."""
 
     callers: "list[AddressableReferenceProto]" = _pb.declare(100, "message", repeated=True)
-    """The actors whose methods wait for this invocation, in any order: it must not come back to one of them. At most 64;
-    peers that do not know the field leave the chain to its timeout.
+    """The call chain, for deadlock detection: the actors whose methods wait for this invocation, in any order. The
+    invocation must not return to one of them. At most 64. On peers that ignore the field, a cycle ends by its timeout.
     """
 
     declined: "list[NodeIdProto]" = _pb.declare(101, "message", repeated=True)
-    """The nodes that have sent it on because they take no more actors. At most 64; peers that do not know the field look for
-    the actor by themselves.
+    """The nodes that have forwarded the request because they accept no more actors. At most 64. Peers that ignore the
+    field look up the actor themselves.
     """
 
     context: "dict[str, str]" = _pb.declare(102, "map", map_meta=("string", "string"))
-    """What observers of the caller say to those of the actor, such as "traceparent". At most 16 entries of 4,096 characters
-    together; more are taken for none, and peers that do not know the field go without.
+    """The caller's propagation context, such as "traceparent". At most 16 entries, of 4,096 characters in all; a larger
+    context is discarded. Peers may ignore the field.
     """
 
     durable: "str" = _pb.declare(103, "string")
@@ -250,13 +250,13 @@ class InvocationRequestProto(_pb.Message, name="orbit.shared.InvocationRequestPr
 class InvocationResponseErrorProto(
     _pb.Message, name="orbit.shared.InvocationResponseErrorProto", pool=default_message_pool
 ):
-    """How a method failed."""
+    """The error that a method raised."""
 
     description: "str" = _pb.declare(1, "string")
-    """What went wrong, for a person to read."""
+    """A human-readable description of the error."""
 
     platform: "str" = _pb.declare(2, "string")
-    """What only the failing side's language can read, such as a traceback; may be empty."""
+    """Platform-specific details, such as a traceback; may be empty."""
 
     classes: "str" = _pb.declare(100, "string")
     """The application's exception class and its base classes, as "module:name" separated by spaces. A receiver only compares
@@ -301,7 +301,7 @@ class KeyProto(_pb.Message, name="orbit.shared.KeyProto", pool=default_message_p
 
 @_pb.dataclass
 class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", pool=default_message_pool):
-    """What a message says.
+    """The payload of a message.
 
     Oneofs:
         - content: Exactly one kind is set.
@@ -311,13 +311,13 @@ class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", 
     """The message could not be handled; nothing reached an actor."""
 
     info_request: "ConnectionInfoRequestProto | None" = _pb.declare(2, "message", optional=True, group="content")
-    """Asks a node who it is."""
+    """Requests a node's ID."""
 
     info_response: "ConnectionInfoResponseProto | None" = _pb.declare(3, "message", optional=True, group="content")
-    """Says who the node is."""
+    """The response with the node's ID."""
 
     invocation_request: "InvocationRequestProto | None" = _pb.declare(4, "message", optional=True, group="content")
-    """Asks an actor to run a method."""
+    """Invokes a method of an actor."""
 
     invocation_response: "InvocationResponseProto | None" = _pb.declare(5, "message", optional=True, group="content")
     """The value that the method returned."""
@@ -341,57 +341,59 @@ class MessageContentProto(_pb.Message, name="orbit.shared.MessageContentProto", 
 
 @_pb.dataclass
 class MessageProto(_pb.Message, name="orbit.shared.MessageProto", pool=default_message_pool):
-    """One message of the actor stream: a question or an answer, with its way through the cluster."""
+    """One message of the actor stream: a request or a response, with its routing information."""
 
     message_id: "int" = _pb.declare(1, "int64")
-    """Pairs an answer with its question: the answer repeats the number that the asking node chose."""
+    """The correlation ID. The requester chooses it, and the response repeats it."""
 
     source: "NodeIdProto | None" = _pb.declare(2, "message", optional=True)
-    """The node that the message comes from."""
+    """The source node."""
 
     target: "MessageTargetProto | None" = _pb.declare(3, "message", optional=True)
-    """The node, or the route, that it goes to."""
+    """The destination node, or the route to it."""
 
     content: "MessageContentProto | None" = _pb.declare(4, "message", optional=True)
-    """What it says."""
+    """The payload."""
 
     attempts: "int" = _pb.declare(5, "int64")
-    """How often its delivery was tried before."""
+    """The number of earlier delivery attempts."""
 
     timeout_ms: "int" = _pb.declare(100, "int64")
-    """How long the asking side still waits for the answer when this leaves it, in milliseconds; 0 where it does not say. A
-    method that has not begun by then is not run.
+    """The requester's remaining timeout when it sends this message, in milliseconds; 0 if unspecified. A method that has
+    not started by then is not run.
     """
 
     lease: "int" = _pb.declare(101, "int64")
-    """The lease under which the asking side knows the target; 0 where it does not say. A node that lives under another one
-    does not run what it is asked.
+    """The lease that the requester expects the target node to hold; 0 if unspecified. A node that holds another lease
+    does not run the request.
     """
 
     withdrawn: "bool" = _pb.declare(102, "bool")
-    """Whoever asked under this number waits no more, and the message has no content: what has not begun is not run, and
-    no answer is wanted.
+    """Cancels the request with this message ID, and has no content. The request is not run unless it has already started,
+    and needs no response.
     """
 
     client: "str" = _pb.declare(103, "string")
-    """The host of the client for which a node sends this on; empty for what it asks itself. It counts from nodes alone."""
+    """The host of the client whose request a node forwards; empty for the node's own requests. It is ignored unless the
+    sender is a node.
+    """
 
 
 @_pb.dataclass
 class MessageTargetProto(_pb.Message, name="orbit.shared.MessageTargetProto", pool=default_message_pool):
-    """Where a message goes.
+    """The destination of a message.
 
     Oneofs:
         - target: Exactly one form is set.
     """
 
     unicast_target: "MessageTargetProtoUnicast | None" = _pb.declare(1, "message", optional=True, group="target")
-    """Straight to one node."""
+    """Direct delivery to one node."""
 
     routed_unicast_target: "MessageTargetProtoRoutedUnicast | None" = _pb.declare(
         2, "message", optional=True, group="target"
     )
-    """By way of other nodes."""
+    """Delivery through other nodes."""
 
     if typing.TYPE_CHECKING:
 
@@ -404,15 +406,15 @@ class MessageTargetProto(_pb.Message, name="orbit.shared.MessageTargetProto", po
 class MessageTargetProtoRoutedUnicast(
     _pb.Message, name="orbit.shared.MessageTargetProto.RoutedUnicast", pool=default_message_pool
 ):
-    """To the last node of a list, by way of those before it."""
+    """Delivery to the last node of a list, through the nodes before it."""
 
     target: "list[NodeIdProto]" = _pb.declare(1, "message", repeated=True)
-    """The nodes still to pass, next one first."""
+    """The remaining hops, the next one first."""
 
 
 @_pb.dataclass
 class MessageTargetProtoUnicast(_pb.Message, name="orbit.shared.MessageTargetProto.Unicast", pool=default_message_pool):
-    """Straight to one node."""
+    """Direct delivery to one node."""
 
     target: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
     """The receiving node."""
@@ -425,7 +427,7 @@ class NamespacedAddressableReferenceProto(
     """The name of one actor within one namespace of a cluster."""
 
     namespace: "str" = _pb.declare(1, "string")
-    """The namespace that the actor lives in."""
+    """The actor's namespace."""
 
     addressable_reference: "AddressableReferenceProto | None" = _pb.declare(2, "message", optional=True)
     """The actor within that namespace."""
@@ -433,21 +435,21 @@ class NamespacedAddressableReferenceProto(
 
 @_pb.dataclass
 class NoKeyProto(_pb.Message, name="orbit.shared.NoKeyProto", pool=default_message_pool):
-    """Says that an actor has no key; it carries nothing."""
+    """The empty key of an actor type that has a single actor."""
 
 
 @_pb.dataclass
 class NodeCapabilitiesProto(_pb.Message, name="orbit.shared.NodeCapabilitiesProto", pool=default_message_pool):
-    """What a node offers to its cluster."""
+    """The capabilities of a node."""
 
     addressable_types: "list[str]" = _pb.declare(1, "string", repeated=True)
     """The actor types that this node can host."""
 
     max_addressables: "int | None" = _pb.declare(2, "uint32", optional=True)
-    """How many actors this node hosts at most; unset means no limit of its own."""
+    """The maximum number of actors on this node; unset if it sets no limit."""
 
     tags: "dict[str, str]" = _pb.declare(3, "map", map_meta=("string", "string"))
-    """Free labels for placement, such as a zone or a rack."""
+    """Arbitrary labels for placement, such as a zone or a rack."""
 
 
 @_pb.dataclass
@@ -458,15 +460,15 @@ class NodeIdProto(_pb.Message, name="orbit.shared.NodeIdProto", pool=default_mes
     """The name of the node, unique within its namespace."""
 
     namespace: "str" = _pb.declare(2, "string")
-    """The namespace of the node; clusters call the usual one "default"."""
+    """The namespace of the node, usually "default"."""
 
 
 @_pb.dataclass
 class NodeInfoProto(_pb.Message, name="orbit.shared.NodeInfoProto", pool=default_message_pool):
-    """Everything a cluster knows about one node."""
+    """A cluster's record of one node."""
 
     id: "NodeIdProto | None" = _pb.declare(1, "message", optional=True)
-    """Who the node is."""
+    """The node's ID."""
 
     url: "str" = _pb.declare(2, "string")
     """The host name or address at which other nodes reach it."""
@@ -475,13 +477,13 @@ class NodeInfoProto(_pb.Message, name="orbit.shared.NodeInfoProto", pool=default
     """The TCP port at that address."""
 
     capabilities: "NodeCapabilitiesProto | None" = _pb.declare(4, "message", optional=True)
-    """What it can host."""
+    """The node's capabilities."""
 
     status: "NodeStatusProto" = _pb.declare(5, "enum", default_factory=lambda: NodeStatusProto(0))
-    """Whether it takes new work."""
+    """Whether the node accepts new work."""
 
     lease: "NodeLeaseProto | None" = _pb.declare(6, "message", optional=True)
-    """Its membership, unset while it has not joined."""
+    """The node's membership lease; unset until it has joined."""
 
 
 @_pb.dataclass
@@ -494,34 +496,34 @@ class NodeLeaseProto(_pb.Message, name="orbit.shared.NodeLeaseProto", pool=defau
     expires_at: "datetime.datetime | None" = _pb.declare(
         2, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    """From this moment on, the node is no member any more."""
+    """When the membership expires."""
 
     renew_at: "datetime.datetime | None" = _pb.declare(
         3, "message", unwrap=lambda: google_protobuf.Timestamp, optional=True
     )
-    """From this moment on, the node should renew its membership."""
+    """When the node should renew its membership."""
 
     challenge_token: "str | None" = _pb.declare(4, "string", optional=True)
-    """A secret that the node must show to renew; unset where the directory asks for none."""
+    """A secret that the node must present to renew the lease; unset if the directory requires none."""
 
 
 @_pb.dataclass
 class ProofProto(_pb.Message, name="orbit.shared.ProofProto", pool=default_message_pool):
-    """One step of a proof; each has what its sender adds."""
+    """One step of the handshake. It has only the fields that its sender adds."""
 
     nonce: "bytes" = _pb.declare(1, "bytes")
     """32 random bytes, new for each connection."""
 
     node: "str" = _pb.declare(2, "string")
-    """Who proves itself, as "namespace:key"."""
+    """The node that authenticates, as "namespace:key"."""
 
     code: "bytes" = _pb.declare(3, "bytes")
-    """HMAC-SHA256 with the secret, over the side that speaks, both nonces and the node."""
+    """HMAC-SHA256 with the secret, over the sender's role, both nonces and the node."""
 
 
 @_pb.dataclass
 class ReachQueryProto(_pb.Message, name="orbit.shared.ReachQueryProto", pool=default_message_pool):
-    """The state of a node that asks whether it can be reached."""
+    """The state of a node that queries its own reachability."""
 
     steady_seconds: "float" = _pb.declare(1, "double")
     """For how long the node has been neither stalled nor overloaded."""

@@ -50,8 +50,8 @@ class ConnectionServiceStub(Stub):
         requests: Iterable[MessageProto] | AsyncIterable[MessageProto] | None = None,
         **options: Unpack[CallOptions],
     ) -> ClientStream[MessageProto, MessageProto] | ResponseStream[MessageProto]:
-        """Opens the actor stream: either side sends whenever it wants, and answers come in any order under the number
-        of their question.
+        """Opens the actor stream. Either side may send at any time. Responses arrive in any order, each with the message ID
+        of its request.
         """
         return self._stream_stream(
             "/orbit.shared.ConnectionService/OpenStream", MessageProto, MessageProto, requests, **options
@@ -60,7 +60,7 @@ class ConnectionServiceStub(Stub):
     def get_connection_info(
         self, request: ConnectionInfoRequestProto, **options: Unpack[CallOptions]
     ) -> UnaryCall[ConnectionInfoResponseProto]:
-        """Tells the identity of the node that answers."""
+        """Returns the ID of the responding node."""
         return self._unary_unary(
             "/orbit.shared.ConnectionService/GetConnectionInfo",
             request,
@@ -76,13 +76,13 @@ class ConnectionServiceBase(Service):
     def open_stream(
         self, stream: ServerStream[MessageProto, MessageProto]
     ) -> Awaitable[None] | AsyncIterator[MessageProto]:
-        """Opens the actor stream: either side sends whenever it wants, and answers come in any order under the number
-        of their question.
+        """Opens the actor stream. Either side may send at any time. Responses arrive in any order, each with the message ID
+        of its request.
         """
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.shared.ConnectionService/OpenStream is not implemented")
 
     async def get_connection_info(self, request: ConnectionInfoRequestProto) -> ConnectionInfoResponseProto:
-        """Tells the identity of the node that answers."""
+        """Returns the ID of the responding node."""
         raise GRPCError(
             Status.UNIMPLEMENTED, "Method /orbit.shared.ConnectionService/GetConnectionInfo is not implemented"
         )
@@ -115,10 +115,10 @@ class ConnectionServiceBase(Service):
 
 
 class HealthServiceStub(Stub):
-    """Tells the health of the services of a node."""
+    """Reports the health of a node's services."""
 
     def check(self, request: HealthCheckRequest, **options: Unpack[CallOptions]) -> UnaryCall[HealthCheckResponse]:
-        """Tells the state of a service once; a service that is not registered gives NOT_FOUND."""
+        """Returns the status of a service, or fails with NOT_FOUND if the service is not registered."""
         return self._unary_unary(
             "/orbit.shared.HealthService/Check",
             request,
@@ -128,8 +128,8 @@ class HealthServiceStub(Stub):
         )
 
     def watch(self, request: HealthCheckRequest, **options: Unpack[CallOptions]) -> ResponseStream[HealthCheckResponse]:
-        """Tells the state of a service now and after each change, until the caller leaves; a service that is not
-        registered gives SERVICE_UNKNOWN, and its state once it is registered.
+        """Streams the current status of a service and each change, until the client cancels. The status is SERVICE_UNKNOWN
+        until the service is registered.
         """
         return self._unary_stream(
             "/orbit.shared.HealthService/Watch",
@@ -141,15 +141,15 @@ class HealthServiceStub(Stub):
 
 
 class HealthServiceBase(Service):
-    """Tells the health of the services of a node."""
+    """Reports the health of a node's services."""
 
     async def check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Tells the state of a service once; a service that is not registered gives NOT_FOUND."""
+        """Returns the status of a service, or fails with NOT_FOUND if the service is not registered."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.shared.HealthService/Check is not implemented")
 
     def watch(self, request: HealthCheckRequest) -> Awaitable[None] | AsyncIterator[HealthCheckResponse]:
-        """Tells the state of a service now and after each change, until the caller leaves; a service that is not
-        registered gives SERVICE_UNKNOWN, and its state once it is registered.
+        """Streams the current status of a service and each change, until the client cancels. The status is SERVICE_UNKNOWN
+        until the service is registered.
         """
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.shared.HealthService/Watch is not implemented")
 
@@ -178,7 +178,7 @@ class HealthServiceBase(Service):
 
 
 class MembershipServiceStub(Stub):
-    """Knows the nodes of its cluster by a secret that they share."""
+    """Authenticates the nodes of a cluster by their shared secret."""
 
     @overload
     def prove(self, requests: None = None, **options: Unpack[CallOptions]) -> ClientStream[ProofProto, ProofProto]: ...
@@ -191,18 +191,20 @@ class MembershipServiceStub(Stub):
     def prove(
         self, requests: Iterable[ProofProto] | AsyncIterable[ProofProto] | None = None, **options: Unpack[CallOptions]
     ) -> ClientStream[ProofProto, ProofProto] | ResponseStream[ProofProto]:
-        """Makes the connection that carries it the connection of a node: the server sends a nonce, the node its name, a nonce
-        of its own and a code over all three, and the server a code that only one who knows the secret can make as well.
+        """Authenticates the connection by mutual challenge and response. The server sends a nonce. The node sends its name,
+        its own nonce and an HMAC over all three. The server responds with its own HMAC, which proves that it has the
+        secret too.
         """
         return self._stream_stream("/orbit.shared.MembershipService/Prove", ProofProto, ProofProto, requests, **options)
 
 
 class MembershipServiceBase(Service):
-    """Knows the nodes of its cluster by a secret that they share."""
+    """Authenticates the nodes of a cluster by their shared secret."""
 
     def prove(self, stream: ServerStream[ProofProto, ProofProto]) -> Awaitable[None] | AsyncIterator[ProofProto]:
-        """Makes the connection that carries it the connection of a node: the server sends a nonce, the node its name, a nonce
-        of its own and a code over all three, and the server a code that only one who knows the secret can make as well.
+        """Authenticates the connection by mutual challenge and response. The server sends a nonce. The node sends its name,
+        its own nonce and an HMAC over all three. The server responds with its own HMAC, which proves that it has the
+        secret too.
         """
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.shared.MembershipService/Prove is not implemented")
 

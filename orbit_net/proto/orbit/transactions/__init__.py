@@ -43,18 +43,18 @@ __all__ = [
 
 
 class HealthCheckResponseStatus(_pb.Enum):
-    """What the transaction service of a node can be."""
+    """The possible serving statuses."""
 
     __proto_name__ = "orbit.transactions.HealthCheckResponse.Status"
 
     UNKNOWN = 0
-    """Nothing is known yet."""
+    """The status is not known yet."""
 
     SERVING = 1
-    """It takes messages."""
+    """The service accepts messages."""
 
     NOT_SERVING = 2
-    """It takes no messages."""
+    """The service does not accept messages."""
 
 
 class TransactionStateProtoStateType(_pb.Enum):
@@ -63,62 +63,62 @@ class TransactionStateProtoStateType(_pb.Enum):
     __proto_name__ = "orbit.transactions.TransactionStateProto.StateType"
 
     PREPARING = 0
-    """Participants are asked for their votes."""
+    """The coordinator is collecting the votes."""
 
     PREPARED = 1
     """All voted yes; the decision is not made yet."""
 
     COMMITTING = 2
-    """The decision is commit; participants are told."""
+    """The decision is commit, and is being sent to the participants."""
 
     COMMITTED = 3
     """Every participant committed."""
 
     ABORTING = 4
-    """The decision is abort; participants are told."""
+    """The decision is abort, and is being sent to the participants."""
 
     ABORTED = 5
-    """Every participant undid its work."""
+    """Every participant aborted."""
 
     TIMED_OUT = 6
-    """It was given up because its time ran out."""
+    """The transaction was aborted by its timeout."""
 
     FAILED = 7
-    """It could be neither committed nor undone everywhere."""
+    """The transaction could be neither committed nor aborted on all participants."""
 
     UNKNOWN = 100
-    """Nobody can tell any more: the log that would know is gone. Only said of transactions with a log_id."""
+    """The outcome is unknown, for example because its log is lost or no longer has it."""
 
 
 class TransactionVoteProtoVoteType(_pb.Enum):
-    """What a participant can say."""
+    """The possible votes."""
 
     __proto_name__ = "orbit.transactions.TransactionVoteProto.VoteType"
 
     YES = 0
-    """It is ready and can commit whatever happens."""
+    """The participant is prepared, and guarantees that it can commit."""
 
     NO = 1
-    """It cannot commit."""
+    """The participant cannot commit."""
 
     UNCERTAIN = 2
-    """It cannot tell yet."""
+    """The participant has not decided yet."""
 
 
 @_pb.dataclass
 class AbortMessage(_pb.Message, name="orbit.transactions.AbortMessage", pool=default_message_pool):
-    """Tells a participant to undo its prepared work."""
+    """The decision to abort a participant's prepared operations."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
     reason: "str" = _pb.declare(2, "string")
-    """Why, for a person to read."""
+    """A human-readable reason."""
 
 
 @_pb.dataclass
 class AckMessage(_pb.Message, name="orbit.transactions.AckMessage", pool=default_message_pool):
-    """Says that a participant carried out the decision."""
+    """A participant's acknowledgement of the decision."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
@@ -130,10 +130,10 @@ class AckMessage(_pb.Message, name="orbit.transactions.AckMessage", pool=default
     """The key of the actor as text."""
 
     success: "bool" = _pb.declare(4, "bool")
-    """False if it could not be carried out."""
+    """False if the participant could not apply the decision."""
 
     error: "str | None" = _pb.declare(5, "string", optional=True)
-    """Why it could not; unset on success."""
+    """The error; unset on success."""
 
 
 @_pb.dataclass
@@ -144,7 +144,7 @@ class ActorStateMessage(_pb.Message, name="orbit.transactions.ActorStateMessage"
     """The transaction that reads."""
 
     state: "str" = _pb.declare(2, "string")
-    """The state after what is committed, as JSON."""
+    """The committed state, as JSON."""
 
 
 @_pb.dataclass
@@ -154,19 +154,19 @@ class BroadcastMessageRequest(
     """One message for several actors."""
 
     sender_node_id: "str" = _pb.declare(1, "string")
-    """The node that sends."""
+    """The sending node."""
 
     targets: "list[Target]" = _pb.declare(2, "message", repeated=True)
     """The receiving actors."""
 
     message: "TransactionMessageProto | None" = _pb.declare(3, "message", optional=True)
-    """What is sent to each."""
+    """The message for each actor."""
 
     timeout_ms: "int" = _pb.declare(4, "int64")
-    """How long the sender waits, in milliseconds."""
+    """The sender's timeout, in milliseconds."""
 
     inline_reply: "bool" = _pb.declare(100, "bool")
-    """Whether the sender takes what the actors say to it in the response."""
+    """Whether the sender accepts the actors' replies in the response."""
 
     accepts_agreed: "bool" = _pb.declare(101, "bool")
     """Whether the sender also understands `agreed` in the results."""
@@ -176,24 +176,24 @@ class BroadcastMessageRequest(
 class BroadcastMessageResponse(
     _pb.Message, name="orbit.transactions.BroadcastMessageResponse", pool=default_message_pool
 ):
-    """How a broadcast went."""
+    """The result of a broadcast."""
 
     successful_sends: "int" = _pb.declare(1, "int32")
-    """How many actors took the message."""
+    """The number of actors that accepted the message."""
 
     failed_sends: "int" = _pb.declare(2, "int32")
-    """How many did not."""
+    """The number of actors that did not accept it."""
 
     errors: "list[str]" = _pb.declare(3, "string", repeated=True)
-    """Why not, one text for each actor that failed."""
+    """One error for each actor that failed."""
 
     results: "list[TransactionMessageResponse]" = _pb.declare(100, "message", repeated=True)
-    """How it went for each target, in the order of the request."""
+    """The result for each target, in the order of the request."""
 
 
 @_pb.dataclass
 class CommitMessage(_pb.Message, name="orbit.transactions.CommitMessage", pool=default_message_pool):
-    """Tells a participant to make its prepared work final."""
+    """The decision to commit a participant's prepared operations."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
@@ -201,30 +201,32 @@ class CommitMessage(_pb.Message, name="orbit.transactions.CommitMessage", pool=d
 
 @_pb.dataclass
 class ExchangeAnswerProto(_pb.Message, name="orbit.transactions.ExchangeAnswerProto", pool=default_message_pool):
-    """The answer to one request. One that has neither results nor a status was not looked at, and wants a call of its own."""
+    """The response to one request. If it has neither results nor a status, the request was not processed, and must be
+    resent as a unary call.
+    """
 
     number: "int" = _pb.declare(1, "uint64")
-    """The request."""
+    """The number of the request."""
 
     results: "list[TransactionMessageResponse]" = _pb.declare(2, "message", repeated=True)
-    """How it went for each actor, in the order of the request."""
+    """The result for each actor, in the order of the request."""
 
     status: "int" = _pb.declare(3, "int32")
-    """The status of gRPC with which the request was refused as a whole; 0 if it was not."""
+    """The gRPC status code with which the whole request was rejected; 0 if it was not."""
 
     reason: "str" = _pb.declare(4, "string")
-    """Why, for a person to read."""
+    """A human-readable reason."""
 
 
 @_pb.dataclass
 class ExchangeAnswersProto(_pb.Message, name="orbit.transactions.ExchangeAnswersProto", pool=default_message_pool):
-    """What a node answers at one time."""
+    """A batch of responses."""
 
     done: "list[int]" = _pb.declare(1, "uint64", repeated=True)
-    """The requests of which there is nothing to tell: every actor has said yes, or has done what it was told."""
+    """The requests that simply succeeded: every actor has voted yes, or has applied the decision."""
 
     answers: "list[ExchangeAnswerProto]" = _pb.declare(2, "message", repeated=True)
-    """All others."""
+    """The responses to all other requests."""
 
 
 @_pb.dataclass
@@ -232,65 +234,65 @@ class ExchangeRequestProto(_pb.Message, name="orbit.transactions.ExchangeRequest
     """One message for some actors of the receiving node."""
 
     number: "int" = _pb.declare(1, "uint64")
-    """Another one for each request of a stream."""
+    """The request's ID, unique within the stream."""
 
     message: "TransactionMessageProto | None" = _pb.declare(2, "message", optional=True)
-    """What is sent to each; a Prepare only has their operations."""
+    """The message for each actor. A Prepare has only the operations of these actors."""
 
     targets: "list[Target]" = _pb.declare(3, "message", repeated=True)
-    """The receiving actors; none for those that the operations of a Prepare name."""
+    """The receiving actors; empty if they are those that the operations of a Prepare name."""
 
     timeout_ms: "int" = _pb.declare(4, "int64")
-    """How long the sender waits, in milliseconds."""
+    """The sender's timeout, in milliseconds."""
 
 
 @_pb.dataclass
 class ExchangeRequestsProto(_pb.Message, name="orbit.transactions.ExchangeRequestsProto", pool=default_message_pool):
-    """What a node says at one time."""
+    """A batch of requests."""
 
     sender_node_id: "str" = _pb.declare(1, "string")
-    """The node that sends; the same in all frames of a stream."""
+    """The sending node; the same in all frames of a stream."""
 
     requests: "list[ExchangeRequestProto]" = _pb.declare(2, "message", repeated=True)
-    """Requests, for as many transactions."""
+    """The requests, each for one transaction."""
 
     commits: "list[int]" = _pb.declare(3, "uint64", repeated=True)
-    """Commits, each by the number of the request that has asked to prepare: for the same actors, who have all said yes. The
-    answer has the same number once more.
+    """Commits, each given as the number of its Prepare request. It goes to the same actors, which have all voted yes. The
+    response has the same number.
     """
 
 
 @_pb.dataclass
 class HealthCheckRequest(_pb.Message, name="orbit.transactions.HealthCheckRequest", pool=default_message_pool):
-    """Asks whether a node takes part in transactions."""
+    """Requests the status of a node's transaction service."""
 
     node_id: "str" = _pb.declare(1, "string")
-    """The node that asks."""
+    """The requesting node."""
 
 
 @_pb.dataclass
 class HealthCheckResponse(_pb.Message, name="orbit.transactions.HealthCheckResponse", pool=default_message_pool):
-    """Whether a node takes part in transactions."""
+    """The status of a node's transaction service."""
 
     status: "HealthCheckResponseStatus" = _pb.declare(1, "enum", default_factory=lambda: HealthCheckResponseStatus(0))
-    """The state now."""
+    """The current state."""
 
     version: "str" = _pb.declare(2, "string")
-    """The version of the software that answers."""
+    """The software version of the responding node."""
 
     uptime_ms: "int" = _pb.declare(3, "int64")
-    """How long it has been running, in milliseconds."""
+    """The node's uptime, in milliseconds."""
 
 
 @_pb.dataclass
 class PrepareMessage(_pb.Message, name="orbit.transactions.PrepareMessage", pool=default_message_pool):
-    """Asks a participant to get ready and to vote."""
+    """Requests that a participant prepares its operations and votes."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
     operations: "list[TransactionOperationProto]" = _pb.declare(2, "message", repeated=True)
-    """What the participant is to do, in this order."""
+    """The participant's operations, in the order of execution."""
 
     timeout_ms: "int" = _pb.declare(3, "int64")
     """How long the coordinator waits for the vote, in milliseconds."""
@@ -298,7 +300,7 @@ class PrepareMessage(_pb.Message, name="orbit.transactions.PrepareMessage", pool
 
 @_pb.dataclass
 class QueryStatusMessage(_pb.Message, name="orbit.transactions.QueryStatusMessage", pool=default_message_pool):
-    """Asks how a transaction stands."""
+    """Requests the state of a transaction."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
@@ -306,7 +308,7 @@ class QueryStatusMessage(_pb.Message, name="orbit.transactions.QueryStatusMessag
 
 @_pb.dataclass
 class ReadMessage(_pb.Message, name="orbit.transactions.ReadMessage", pool=default_message_pool):
-    """Asks an actor for its state, which may change at once."""
+    """Requests an actor's state, which may change immediately afterwards."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction that reads."""
@@ -314,13 +316,13 @@ class ReadMessage(_pb.Message, name="orbit.transactions.ReadMessage", pool=defau
 
 @_pb.dataclass
 class StatusResponseMessage(_pb.Message, name="orbit.transactions.StatusResponseMessage", pool=default_message_pool):
-    """Says how a transaction stands."""
+    """The response with the state of a transaction."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
 
     state: "TransactionStateProto | None" = _pb.declare(2, "message", optional=True)
-    """Its state."""
+    """The transaction's state."""
 
 
 @_pb.dataclass
@@ -328,10 +330,10 @@ class Target(_pb.Message, name="orbit.transactions.Target", pool=default_message
     """An actor that receives a broadcast."""
 
     actor_type: "str" = _pb.declare(1, "string")
-    """Its type."""
+    """The actor's type."""
 
     actor_key: "str" = _pb.declare(2, "string")
-    """Its key as text; "no-key" where its type has a single actor."""
+    """The actor's key as text; "no-key" if its type has a single actor."""
 
 
 @_pb.dataclass
@@ -345,22 +347,24 @@ class TransactionIdProto(_pb.Message, name="orbit.transactions.TransactionIdProt
     """The node that coordinates it."""
 
     created_at: "int" = _pb.declare(3, "int64")
-    """When it began, in milliseconds since 1970-01-01 UTC by the coordinator's clock: for people, if there is a log_id."""
+    """The start time, in milliseconds since 1970-01-01 UTC by the coordinator's clock. Only informational if there is a
+    log_id.
+    """
 
     log_id: "int" = _pb.declare(100, "fixed64")
-    """Which log the coordinator keeps its decisions in: a random number, another for every log. 0 if it does not say so,
-    and then whoever does not know the transaction takes it for aborted.
+    """The random ID of the coordinator's decision log; 0 if unspecified. A transaction without one may be coordinated
+    manually, so a missing record does not prove that it has aborted.
     """
 
     number: "int" = _pb.declare(101, "uint64")
-    """Rises from one transaction of this log to the next."""
+    """The transaction's sequence number in that log."""
 
     previous_attempts: "int" = _pb.declare(102, "uint64")
-    """How often its owner has tried the same before: who has tried more often goes first."""
+    """The number of earlier attempts at this transaction. One with more attempts has priority."""
 
     context: "dict[str, str]" = _pb.declare(103, "map", map_meta=("string", "string"))
-    """What observers of the owner say to those of the participants, such as "traceparent". At most 16 entries of 4,096
-    characters together; more are taken for none, and peers that do not know the field go without.
+    """The application's propagation context, such as "traceparent". At most 16 entries, of 4,096 characters in all; a
+    larger context is discarded. Peers may ignore the field.
     """
 
 
@@ -375,31 +379,31 @@ class TransactionMessageProto(
     """
 
     prepare: "PrepareMessage | None" = _pb.declare(1, "message", optional=True, group="message_type")
-    """Coordinator to participant: get ready and vote."""
+    """Coordinator to participant: prepare and vote."""
 
     vote: "VoteMessage | None" = _pb.declare(2, "message", optional=True, group="message_type")
     """Participant to coordinator: the vote."""
 
     commit: "CommitMessage | None" = _pb.declare(3, "message", optional=True, group="message_type")
-    """Coordinator to participant: make it so."""
+    """Coordinator to participant: the decision is commit."""
 
     abort: "AbortMessage | None" = _pb.declare(4, "message", optional=True, group="message_type")
-    """Coordinator to participant: undo it."""
+    """Coordinator to participant: the decision is abort."""
 
     acknowledge: "AckMessage | None" = _pb.declare(5, "message", optional=True, group="message_type")
-    """Participant to coordinator: the decision is carried out."""
+    """Participant to coordinator: the acknowledgement of the decision."""
 
     query_status: "QueryStatusMessage | None" = _pb.declare(6, "message", optional=True, group="message_type")
-    """Either to either: how does it stand?"""
+    """In either direction: a request for the state of a transaction."""
 
     status_response: "StatusResponseMessage | None" = _pb.declare(7, "message", optional=True, group="message_type")
-    """The answer to a query."""
+    """The response to `query_status`."""
 
     read: "ReadMessage | None" = _pb.declare(100, "message", optional=True, group="message_type")
-    """Coordinator to participant: what is your state?"""
+    """Coordinator to participant: a request for the actor's state."""
 
     actor_state: "ActorStateMessage | None" = _pb.declare(101, "message", optional=True, group="message_type")
-    """The answer to that."""
+    """The response to `read`."""
 
     if typing.TYPE_CHECKING:
 
@@ -423,7 +427,7 @@ class TransactionMessageRequest(
     """One message for one actor."""
 
     sender_node_id: "str" = _pb.declare(1, "string")
-    """The node that sends."""
+    """The sending node."""
 
     target_actor_type: "str" = _pb.declare(2, "string")
     """The type of the receiving actor."""
@@ -432,13 +436,13 @@ class TransactionMessageRequest(
     """The key of the receiving actor as text; "no-key" where its type has a single actor."""
 
     message: "TransactionMessageProto | None" = _pb.declare(4, "message", optional=True)
-    """What is sent."""
+    """The message."""
 
     timeout_ms: "int" = _pb.declare(5, "int64")
-    """How long the sender waits, in milliseconds."""
+    """The sender's timeout, in milliseconds."""
 
     inline_reply: "bool" = _pb.declare(100, "bool")
-    """Whether the sender takes what the actor says to it in the response; otherwise it is sent as a message of its own."""
+    """Whether the sender accepts the actor's reply in the response. Otherwise the reply is sent as a separate message."""
 
     accepts_agreed: "bool" = _pb.declare(101, "bool")
     """Whether the sender also understands `agreed` in the response."""
@@ -451,16 +455,16 @@ class TransactionMessageResponse(
     """Whether a message was delivered."""
 
     success: "bool" = _pb.declare(1, "bool")
-    """True if the actor took it."""
+    """True if the actor accepted the message."""
 
     error_message: "str" = _pb.declare(2, "string")
-    """Why not; empty on success."""
+    """The error; empty on success."""
 
     processing_time_ms: "int" = _pb.declare(3, "int64")
     """How long the delivery took on the receiving side, in milliseconds."""
 
     reply: "TransactionMessageProto | None" = _pb.declare(100, "message", optional=True)
-    """What the actor says to the message, if inline_reply was set: a vote, an acknowledgement or a state."""
+    """The actor's reply, if inline_reply was set: a vote, an acknowledgement or a state."""
 
     agreed: "bool" = _pb.declare(101, "bool")
     """In place of `reply`: a plain yes to a Prepare, or the successful acknowledgement of a Commit or an Abort."""
@@ -470,45 +474,45 @@ class TransactionMessageResponse(
 class TransactionOperationProto(
     _pb.Message, name="orbit.transactions.TransactionOperationProto", pool=default_message_pool
 ):
-    """One thing that a participant is to do."""
+    """One operation of a participant."""
 
     operation_id: "str" = _pb.declare(1, "string")
-    """The identity of the operation, so that doing it twice can be noticed."""
+    """The operation's ID, by which a duplicate can be detected."""
 
     target_actor_type: "str" = _pb.declare(2, "string")
-    """The type of the actor that does it."""
+    """The type of the actor that executes the operation."""
 
     target_actor_key: "str" = _pb.declare(3, "string")
     """The key of that actor as text."""
 
     operation_type: "str" = _pb.declare(4, "string")
-    """What to do, in the words of that actor type."""
+    """The name of the operation, which the actor type defines."""
 
     operation_data: "str" = _pb.declare(5, "string")
-    """With what, as JSON."""
+    """The operation's argument, as JSON."""
 
     compensation_data: "str | None" = _pb.declare(6, "string", optional=True)
-    """What the actor needs to undo it, as JSON; unset if it needs nothing."""
+    """The data to compensate the operation, as JSON; unset if none is needed."""
 
 
 @_pb.dataclass
 class TransactionStateProto(_pb.Message, name="orbit.transactions.TransactionStateProto", pool=default_message_pool):
-    """How a transaction stands."""
+    """The state of a transaction."""
 
     state_type: "TransactionStateProtoStateType" = _pb.declare(
         1, "enum", default_factory=lambda: TransactionStateProtoStateType(0)
     )
-    """The state now."""
+    """The current state."""
 
     details: "str | None" = _pb.declare(2, "string", optional=True)
-    """More on it, for a person to read."""
+    """Human-readable details."""
 
 
 @_pb.dataclass
 class TransactionStatusRequest(
     _pb.Message, name="orbit.transactions.TransactionStatusRequest", pool=default_message_pool
 ):
-    """Asks what a node knows of a transaction."""
+    """Requests a node's record of a transaction."""
 
     transaction_id: "TransactionIdProto | None" = _pb.declare(1, "message", optional=True)
     """The transaction."""
@@ -518,19 +522,19 @@ class TransactionStatusRequest(
 class TransactionStatusResponse(
     _pb.Message, name="orbit.transactions.TransactionStatusResponse", pool=default_message_pool
 ):
-    """What a node knows of a transaction."""
+    """A node's record of a transaction."""
 
     found: "bool" = _pb.declare(1, "bool")
-    """False if it knows nothing of it; then nothing else is set."""
+    """False if the node has no record of it. No other field is then set."""
 
     state: "TransactionStateProto | None" = _pb.declare(2, "message", optional=True)
-    """How it stands."""
+    """The transaction's state."""
 
     participants: "list[str]" = _pb.declare(3, "string", repeated=True)
-    """The actors that take part, each as text."""
+    """The participants, each as text."""
 
     created_at: "int" = _pb.declare(4, "int64")
-    """When it began, in milliseconds since 1970-01-01 UTC."""
+    """The start time, in milliseconds since 1970-01-01 UTC."""
 
     updated_at: "int" = _pb.declare(5, "int64")
     """When its state last changed, in milliseconds since 1970-01-01 UTC."""
@@ -546,13 +550,13 @@ class TransactionVoteProto(_pb.Message, name="orbit.transactions.TransactionVote
     """The vote."""
 
     reason: "str | None" = _pb.declare(2, "string", optional=True)
-    """Why, for a person to read; unset on YES."""
+    """A human-readable reason; unset on YES."""
 
     retryable: "bool" = _pb.declare(100, "bool")
     """Whether another attempt may succeed: the actor was busy."""
 
     state: "str | None" = _pb.declare(101, "string", optional=True)
-    """The state of the actor as JSON, if it was to be read; on YES it stays as it is until the end of the transaction."""
+    """The actor's state as JSON, if the transaction reads it. After a YES it does not change until the transaction ends."""
 
 
 @_pb.dataclass

@@ -30,8 +30,8 @@ __all__ = ["TransactionExchangeBase", "TransactionExchangeStub", "TransactionSer
 
 
 class TransactionExchangeStub(Stub):
-    """A shorter way for the messages of coordinators. Each means what it does as a call of TransactionService, which serves
-    nodes without this one.
+    """A batched transport for the messages of coordinators. Each has the same meaning as in a call of TransactionService,
+    which is the fallback for nodes without this service.
     """
 
     @overload
@@ -51,8 +51,8 @@ class TransactionExchangeStub(Stub):
         requests: Iterable[ExchangeRequestsProto] | AsyncIterable[ExchangeRequestsProto] | None = None,
         **options: Unpack[CallOptions],
     ) -> ClientStream[ExchangeRequestsProto, ExchangeAnswersProto] | ResponseStream[ExchangeAnswersProto]:
-        """Takes the requests of one node, and answers each when it can. The first frame is a greeting, which has no requests and
-        is answered at once by a frame without answers.
+        """Receives the requests of one node, and responds to each when its result is ready. The first frame is a handshake:
+        it has no requests, and immediately gets a frame without responses.
         """
         return self._stream_stream(
             "/orbit.transactions.TransactionExchange/Exchange",
@@ -64,15 +64,15 @@ class TransactionExchangeStub(Stub):
 
 
 class TransactionExchangeBase(Service):
-    """A shorter way for the messages of coordinators. Each means what it does as a call of TransactionService, which serves
-    nodes without this one.
+    """A batched transport for the messages of coordinators. Each has the same meaning as in a call of TransactionService,
+    which is the fallback for nodes without this service.
     """
 
     def exchange(
         self, stream: ServerStream[ExchangeRequestsProto, ExchangeAnswersProto]
     ) -> Awaitable[None] | AsyncIterator[ExchangeAnswersProto]:
-        """Takes the requests of one node, and answers each when it can. The first frame is a greeting, which has no requests and
-        is answered at once by a frame without answers.
+        """Receives the requests of one node, and responds to each when its result is ready. The first frame is a handshake:
+        it has no requests, and immediately gets a frame without responses.
         """
         raise GRPCError(
             Status.UNIMPLEMENTED, "Method /orbit.transactions.TransactionExchange/Exchange is not implemented"
@@ -120,7 +120,7 @@ class TransactionServiceStub(Stub):
     def broadcast_transaction_message(
         self, request: BroadcastMessageRequest, **options: Unpack[CallOptions]
     ) -> UnaryCall[BroadcastMessageResponse]:
-        """Delivers one message to several actors of the answering node."""
+        """Delivers one message to several actors of the responding node."""
         return self._unary_unary(
             "/orbit.transactions.TransactionService/BroadcastTransactionMessage",
             request,
@@ -132,7 +132,7 @@ class TransactionServiceStub(Stub):
     def transaction_health_check(
         self, request: HealthCheckRequest, **options: Unpack[CallOptions]
     ) -> UnaryCall[HealthCheckResponse]:
-        """Tells whether the node takes part in transactions."""
+        """Returns whether the node accepts transaction messages."""
         return self._unary_unary(
             "/orbit.transactions.TransactionService/TransactionHealthCheck",
             request,
@@ -144,7 +144,7 @@ class TransactionServiceStub(Stub):
     def get_transaction_status(
         self, request: TransactionStatusRequest, **options: Unpack[CallOptions]
     ) -> UnaryCall[TransactionStatusResponse]:
-        """Tells what the node knows of a transaction, for a participant that waits in doubt."""
+        """Returns the node's state of a transaction, for a participant that is in doubt."""
         return self._unary_unary(
             "/orbit.transactions.TransactionService/GetTransactionStatus",
             request,
@@ -165,21 +165,21 @@ class TransactionServiceBase(Service):
         )
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
-        """Delivers one message to several actors of the answering node."""
+        """Delivers one message to several actors of the responding node."""
         raise GRPCError(
             Status.UNIMPLEMENTED,
             "Method /orbit.transactions.TransactionService/BroadcastTransactionMessage is not implemented",
         )
 
     async def transaction_health_check(self, request: HealthCheckRequest) -> HealthCheckResponse:
-        """Tells whether the node takes part in transactions."""
+        """Returns whether the node accepts transaction messages."""
         raise GRPCError(
             Status.UNIMPLEMENTED,
             "Method /orbit.transactions.TransactionService/TransactionHealthCheck is not implemented",
         )
 
     async def get_transaction_status(self, request: TransactionStatusRequest) -> TransactionStatusResponse:
-        """Tells what the node knows of a transaction, for a participant that waits in doubt."""
+        """Returns the node's state of a transaction, for a participant that is in doubt."""
         raise GRPCError(
             Status.UNIMPLEMENTED,
             "Method /orbit.transactions.TransactionService/GetTransactionStatus is not implemented",

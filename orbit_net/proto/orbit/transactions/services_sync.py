@@ -27,8 +27,8 @@ __all__ = ["TransactionExchangeStub", "TransactionServiceStub"]
 
 
 class TransactionExchangeStub(Stub):
-    """A shorter way for the messages of coordinators. Each means what it does as a call of TransactionService, which serves
-    nodes without this one.
+    """A batched transport for the messages of coordinators. Each has the same meaning as in a call of TransactionService,
+    which is the fallback for nodes without this service.
     """
 
     @overload
@@ -44,8 +44,8 @@ class TransactionExchangeStub(Stub):
     def exchange(
         self, requests: Iterable[ExchangeRequestsProto] | None = None, **options: Unpack[CallOptions]
     ) -> ClientStream[ExchangeRequestsProto, ExchangeAnswersProto] | ResponseStream[ExchangeAnswersProto]:
-        """Takes the requests of one node, and answers each when it can. The first frame is a greeting, which has no requests and
-        is answered at once by a frame without answers.
+        """Receives the requests of one node, and responds to each when its result is ready. The first frame is a handshake:
+        it has no requests, and immediately gets a frame without responses.
         """
         return self._stream_stream(
             "/orbit.transactions.TransactionExchange/Exchange",
@@ -74,7 +74,7 @@ class TransactionServiceStub(Stub):
     def broadcast_transaction_message(
         self, request: BroadcastMessageRequest, **options: Unpack[CallOptions]
     ) -> BroadcastMessageResponse:
-        """Delivers one message to several actors of the answering node."""
+        """Delivers one message to several actors of the responding node."""
         return self._unary_unary(
             "/orbit.transactions.TransactionService/BroadcastTransactionMessage",
             request,
@@ -86,7 +86,7 @@ class TransactionServiceStub(Stub):
     def transaction_health_check(
         self, request: HealthCheckRequest, **options: Unpack[CallOptions]
     ) -> HealthCheckResponse:
-        """Tells whether the node takes part in transactions."""
+        """Returns whether the node accepts transaction messages."""
         return self._unary_unary(
             "/orbit.transactions.TransactionService/TransactionHealthCheck",
             request,
@@ -98,7 +98,7 @@ class TransactionServiceStub(Stub):
     def get_transaction_status(
         self, request: TransactionStatusRequest, **options: Unpack[CallOptions]
     ) -> TransactionStatusResponse:
-        """Tells what the node knows of a transaction, for a participant that waits in doubt."""
+        """Returns the node's state of a transaction, for a participant that is in doubt."""
         return self._unary_unary(
             "/orbit.transactions.TransactionService/GetTransactionStatus",
             request,
