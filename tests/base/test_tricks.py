@@ -1,4 +1,4 @@
-"""The package reads frames, patches classes and uses private names only where :mod:`support.tricks` lists it."""
+"""The package depends on the internals of other code only where :mod:`support.tricks` lists it."""
 
 import ast
 import re
@@ -24,6 +24,13 @@ FRAME_NAMES = re.compile(
     r"_getframe\w*|_current_frames|currentframe|get(outer|inner)frames|(extract|walk)_stack|set(trace|profile)"
     r"|(tb|cr|gi|ag)_frame|f_(back|code|globals|locals)"
 )
+SOURCE_NAMES = re.compile(r"(get|find)source(lines)?|get_source|linecache")
+CODE_NAMES = re.compile(r"__code__|co_[a-z]+|dis")
+ERROR_NAMES = re.compile(r"(.*[._])?(error|exc|exception|cause|failure|raised)(__)?")
+"""Expressions that stand for an exception, by the package's naming conventions."""
+SEARCHES = re.compile(r".*\.(search|match|fullmatch|sub|findall)|_[A-Z_]+")
+"""Functions that search their argument: those of a pattern, also if a constant holds one."""
+TEXT_METHODS = {"endswith", "find", "partition", "removeprefix", "rpartition", "split", "startswith"}
 CLASS_NAMES = re.compile(r"cls|kind|\w*_class|[A-Z]\w*[a-z]\w*|.*\.(__class__|[A-Z]\w*[a-z]\w*)|type\(.*\)")
 """Expressions that stand for a class, by the package's naming conventions."""
 METHODS = re.compile(r"__(init|new|call|[gs]etattr|getattribute|delattr|copy|deepcopy|reduce|reduce_ex|eq|hash)__")
@@ -89,6 +96,53 @@ def reads_frames(nodes):
     return any(map(FRAME_NAMES.fullmatch, used(nodes))) or "inspect.stack" in {*calls, *imported(nodes)}
 
 
+def reads_source(nodes):
+    return any(map(SOURCE_NAMES.fullmatch, used(nodes)))
+
+
+def reads_code(nodes):
+    return any(map(CODE_NAMES.fullmatch, used(nodes)))
+
+
+def is_error_text(node, variables=()):
+    """Return whether an expression is the text of an exception, or one of the ``variables`` that hold such a text."""
+    match node:
+        case (
+            ast.Call(func=ast.Name(id="str" | "repr"), args=[error])
+            | ast.Attribute(value=error, attr="message" | "msg" | "strerror" | "verify_message")
+            | ast.Subscript(value=ast.Attribute(value=error, attr="args"))
+        ):
+            return bool(ERROR_NAMES.fullmatch(ast.unparse(error)))
+        case ast.BoolOp(values=values):
+            return any(is_error_text(value, variables) for value in values)
+        case ast.Call(func=ast.Attribute(value=value, attr="lower")):
+            return is_error_text(value, variables)
+    return isinstance(node, ast.Name) and node.id in variables
+
+
+def searched(node):
+    """Return the expressions that a node compares or searches."""
+    match node:
+        case ast.Compare(left=left, ops=[operator], comparators=[right]):
+            return [] if isinstance(operator, ast.Is | ast.IsNot) else [left, right]
+        case ast.Call(func=ast.Attribute(value=text, attr=method)) if method in TEXT_METHODS:
+            return [text]
+        case ast.Call(func=function, args=arguments) if SEARCHES.fullmatch(ast.unparse(function)):
+            return arguments
+    return []
+
+
+def searches_error_text(nodes):
+    for function in nodes:
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            inner = list(ast.walk(function))
+            assignments = [node for node in inner if isinstance(node, ast.Assign) and is_error_text(node.value)]
+            variables = {ast.unparse(node.targets[0]) for node in assignments}
+            if any(is_error_text(text, variables) for node in inner for text in searched(node)):
+                return True
+    return False
+
+
 def patches(nodes):
     """Return whether the code assigns to a class, a module, ``sys.modules``, or a special or private method."""
     foreign = {
@@ -124,6 +178,16 @@ def test_only_the_listed_modules_read_stack_frames():
     assert {path for path, nodes in modules().items() if reads_frames(nodes)} == tricks.FRAMES.keys()
 
 
+def test_only_the_listed_modules_read_source_or_code_objects():
+    assert {path for path, nodes in modules().items() if reads_source(nodes)} == tricks.SOURCE.keys()
+    assert {path for path, nodes in modules().items() if reads_code(nodes)} == tricks.CODE_OBJECTS.keys()
+
+
+def test_only_the_listed_modules_search_the_text_of_an_exception():
+    found = {path for path, nodes in modules().items() if searches_error_text(nodes)}
+    assert found == tricks.EXCEPTION_TEXTS.keys() | tricks.OWN_TEXTS
+
+
 def test_only_the_listed_modules_change_a_class_or_a_module():
     assert {path for path, nodes in modules().items() if patches(nodes)} == tricks.PATCHES.keys() | tricks.OWN_CLASSES
 
@@ -145,7 +209,7 @@ def test_private_names_of_other_libraries_are_used_only_in_the_listed_modules():
 
 
 def test_listed_modules_exist():
-    assert tricks.EXCEPTION_TEXTS.keys() | tricks.PLACEHOLDERS.keys() <= modules().keys()
+    assert tricks.OBSERVED.keys() | tricks.PLACEHOLDERS.keys() <= modules().keys()
 
 
 def test_event_loop_modules_are_not_taken_from_sys_modules():
@@ -160,6 +224,12 @@ def test_event_loop_modules_are_not_taken_from_sys_modules():
         (reads_frames, "from inspect import currentframe"),
         (reads_frames, "inspect.stack()"),
         (reads_frames, "error.__traceback__.tb_frame"),
+        (reads_source, "inspect.getsource(handler)"),
+        (reads_code, "handler.__code__"),
+        (reads_code, "import dis"),
+        (searches_error_text, "def f(error): return 'closed' in str(error)"),
+        (searches_error_text, "def f(error): return error.args[0].startswith('closed')"),
+        (searches_error_text, "def f(cause): text = str(cause).lower(); return _CLOSED.search(text)"),
         (patches, "import socket; socket.create_connection = connect"),
         (patches, "from grpclib import client; client.Channel.close = close"),
         (patches, "setattr(type(value), name, wrapper)"),

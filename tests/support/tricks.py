@@ -1,8 +1,10 @@
 """The modules of the package that read stack frames, patch the classes of others or use their private names.
 
-Further kinds are listed too: the search in an exception's text, observed calls, and placeholders passed to a hook.
+Further kinds are listed too: the search in an exception's text, the reading of source or code objects, observed calls,
+and placeholders passed to a hook.
 
-``tests/base/test_tricks.py`` fails if the package and these lists differ. Prefer a public interface to a new entry.
+``tests/base/test_tricks.py`` fails if the package and these lists differ; it cannot find new observed calls or
+placeholders. Prefer a public interface to a new entry.
 Each private name also needs a probe in ``tests/base/test_private_attributes.py``.
 """
 
@@ -24,11 +26,55 @@ PATCHES = {
 }
 """Changes to a class or a module that belongs to another library or to the program."""
 
-EXCEPTION_TEXTS = {
-    "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
-    "_rpc/server/blocking.py": "recognises the errors of asyncio, trio, anyio and sniffio for a missing event loop",
+SOURCE = {
+    "_cluster/transactions/deletions.py": "parses a participant's apply, to warn of a missing return",
 }
-"""Decisions that depend on the wording of another library's exception. Each needs a probe of that wording."""
+"""Reads of the program's source code."""
+
+CODE_OBJECTS = {
+    "_base/deprecation.py": "skips the frames of importlib by their file name",
+    "_cluster/actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
+    "_cluster/actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
+    "_cluster/actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
+    "_cluster/actors/durable/schema/schemas.py": "finds the methods of reminders by the names near set_reminder",
+    "_rpc/codec/classes/replace.py": "recognises the frame of dataclasses.replace",
+    "_rpc/codec/merging/google.py": "finds whether protobuf's parser takes a depth",
+    "_rpc/codec/parsers.py": "recognises a dataclass's generated __init__ by its file name",
+    "_rpc/codec/pb2/dispatch.py": "recognises the serializers of protobuf and proto-plus by the names that they use",
+    "_rpc/codec/pb2/functions.py": "finds whether protobuf's encoder copies the values of a map",
+    "grpcio/aio/_server.py": "recognises an async handler by its flags",
+    "testing/pytest.py": "finds whether another plugin's fixture requests ours with getfixturevalue",
+}
+"""Reads of a function's bytecode object: its names, constants, flags or file."""
+
+EXCEPTION_TEXTS = {
+    "_cluster/actors/durable/schema/upgrade_steps.py": "compares the errors of two calls of upgrade_state",
+    "_cluster/directory/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
+    "_cluster/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
+    "_cluster/node/configuration/sources.py": "takes the line number from tomllib's error",
+    "_cluster/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
+    "_cluster/state/postgres_connection.py": "rewords pg8000's error for a closed connection",
+    "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
+    "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
+    "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
+    "_rpc/server/blocking.py": "recognises the errors of asyncio, trio, anyio and sniffio for a missing event loop",
+    "_tools/cli/schema/message_formats.py": "takes the type or the field from protobuf's JSON errors",
+}
+"""Decisions that depend on the wording of another library's or server's error. Each needs a test of that wording."""
+
+OWN_TEXTS = {
+    "_cluster/model/convert.py",
+    "_cluster/raft/peer_auth.py",
+    "_cluster/raft/storage/format1.py",
+    "_cluster/transactions/dispatcher.py",
+    "_rpc/client/lifecycle.py",
+    "_rpc/http2/keepalive.py",
+    "_rpc/server/web/parameters.py",
+    "_tools/cli/actors/state_schemas.py",
+    "_tools/cli/connection.py",
+    "_tools/cli/etcd/move_leader.py",
+}
+"""Modules that search only the errors that orbit_net words itself, in this process or on a peer."""
 
 OBSERVED = {
     "_rpc/cancellation.py": "sees a thread's CancelledError when anyio reads cancel_called of a subclass of its scope",
