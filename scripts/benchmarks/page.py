@@ -593,31 +593,26 @@ def details(data: Mapping[str, Any]) -> str:
 
 
 _HEADLINE = (
-    ("Client/server CPU, reply of 1 row", "typical", "1 row"),
-    ("100 rows", "typical", "100 rows"),
-    ("1,000 rows", "typical", "1,000 rows"),
-    ("Actor invocation on `OpenStream`", "transports", "`OpenStream`, 64 in flight"),
-    ("Health check through the pool", "transports", "pooled `Check`, 64 callers"),
-    ("Prepare of a transaction", "transports", "Prepare, 64 callers"),
-    ("Raft heartbeat to 4 nodes", "transports", "heartbeat to 4"),
-    ("Time for 16 MB at a round trip of 100 ms", "link", "stream down"),
-    ("Useful work at twice the capacity", "overload", "at 2×"),
+    ("Actor invocation on a stream", "transports", "orbit_net, asyncio", "`OpenStream`, 64 in flight"),
+    ("Health check through the pool", "transports", "orbit_net, asyncio", "pooled `Check`, 64 callers"),
+    ("Prepare of a transaction", "transports", "orbit_net, asyncio", "Prepare, 64 callers"),
+    ("Raft heartbeat to 4 nodes", "transports", "orbit_net, asyncio", "heartbeat to 4"),
+    ("Reply of 1 row", "typical", "orbit_net, asyncio", "1 row"),
+    ("Reply of 1,000 rows", "typical", "orbit_net, asyncio", "1,000 rows"),
+    ("Commit to 1,000 actors", "lists", "orbit_net, asyncio", "1,000 targets"),
+    ("Blocking call from one thread", "blocking", "orbit_net", "1 thread"),
 )
-"""The README's rows: each repeats two cells of the page, given by section and column."""
-_COMPARED = {
-    "transports": ("grpcio", "orbit_net, asyncio"),
-    "typical": ("grpcio", "orbit_net, asyncio"),
-    "link": ("grpcio", "orbit_net"),
-    "overload": ("computes: grpc.aio", "computes: orbit_net, asyncio"),
-}
+"""The README's rows: each repeats a pair of ratios from the page, given by section, row and column."""
 
 
 def readme(data: Mapping[str, Any], text: str) -> str:
     """Return the README ``text`` with a new first table under its heading "Performance"."""
-    rows = [
-        [title, *(_text(TABLES[name][2][column], data["sections"].get(name, {}), peer) for peer in _COMPARED[name])]
-        for title, name, column in _HEADLINE
-    ]
-    table = _table([data["machine"], "grpcio", "orbit_net"], rows)
-    before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+", text)
-    return before + table + after
+    rows = []
+    for title, name, peer, column in _HEADLINE:
+        cell = _text(TABLES[name][2][column], data["sections"].get(name, {}), peer)
+        if pair := re.match(r"([\d.]+)/([\d.]+)×", cell):
+            rows.append([title, *(f"{float(ratio) * 100:.0f} %" for ratio in pair.groups())])
+    table = _table(["CPU time, where grpcio's is 100 %", "Client", "Server"], rows)
+    caption = f"\nMeasured by `make bench` on {data['machine']}.\n"
+    before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+\nMeasured by .*\n", text)
+    return before + table + caption + after

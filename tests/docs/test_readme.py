@@ -1,4 +1,4 @@
-"""The README's install line and examples, run as written except for the address."""
+"""The README's install line and examples, and the pages that continue it, run as written except for the address."""
 
 import json
 import os
@@ -26,7 +26,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sysconfig.get_path("scripts"))
 README = (ROOT / "README.md").read_text("utf-8")
 [INSTALL] = re.findall(r"^pip install .*$", README, re.MULTILINE)
-[GIT_REQUIREMENT] = re.findall(r"`('[^']* @ git\+[^']*')`", README)
+[GIT_REQUIREMENT] = re.findall(r"`('[^']* @ git\+[^']*')`", (ROOT / "docs" / "index.md").read_text("utf-8"))
 
 
 def run(command, folder):
@@ -133,9 +133,10 @@ def test_readme_hello_runs_in_this_environment(tmp_path):
 @pytest.mark.windows
 def test_wallet_keeps_its_balance_when_the_node_is_killed(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    for name, text in re.findall(r"^```python\n# (wallet.py|pay.py)\n(.*?)^```", README, re.DOTALL | re.MULTILINE):
+    page = (ROOT / "docs" / "cluster" / "index.md").read_text("utf-8")
+    for name, text in re.findall(r"^```py\n# (wallet.py|pay.py)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
         (tmp_path / name).write_text(text.replace("127.0.0.1:50051", address), "utf-8")
-    [serve] = re.findall(r"^.* orbit-net serve wallet.*$", README, re.MULTILINE)
+    [serve] = re.findall(r"^.* orbit-net serve wallet.*$", page, re.MULTILINE)
     settings, _, arguments = serve.partition(" orbit-net ")
     variables = os.environ | dict(word.split("=") for word in settings.split()) | {"ORBIT_NET_NODE_LISTEN": address}
     # On Windows, orbit-net.exe is only a launcher, and the node would outlive it for a moment.
