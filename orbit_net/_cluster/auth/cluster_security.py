@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 
 from orbit_net._base.contracts import approves, discard, is_pending, plain
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._base.validation import instance, invalid_argument, shown
 from orbit_net._cluster.auth.cluster_secret import ClusterSecret, SecretMismatch
 from orbit_net._cluster.auth.membership_service import NONCE, MembershipService
 from orbit_net._rpc.client.response import outcome_of
@@ -155,9 +155,27 @@ def certifies(certificate: Certificate, node_id: NodeId) -> bool:
     The DNS name must equal the node's key exactly. Wildcards, IP addresses and the common name do not count.
     """
     names = certificate.details.get("subjectAltName", ())
-    uris = [value for kind, value in names if kind == "URI" and value.startswith(_SCHEME)]
+    uris = _node_uris(certificate)
     # If there are node URIs, they are the complete list; the DNS names then serve only for host name checks.
     return node_uri(node_id) in uris if uris else ("DNS", node_id.key) in names
+
+
+def _node_uris(certificate: Certificate) -> list[str]:
+    names = certificate.details.get("subjectAltName", ())
+    return [value for kind, value in names if kind == "URI" and value.startswith(_SCHEME)]
+
+
+def presented(security: ClusterSecurity | None, peer: Peer) -> str:
+    """Return what a rejected peer has authenticated as, to be appended to the reason. Empty if that is not known."""
+    if security is None or security.identify is not None:
+        return ""
+    if peer.identity is not None:
+        return f"; it has proved the secret as {shown(str(peer.identity))}"
+    if peer.certificate is None:
+        return ""
+    names = peer.certificate.details.get("subjectAltName", ())
+    listed = _node_uris(peer.certificate) or [value for kind, value in names if kind == "DNS"]
+    return f"; its certificate names {shown(', '.join(listed)) if listed else 'no node'}"
 
 
 def named_nodes(security: ClusterSecurity, peer: Peer) -> list[NodeId]:
@@ -174,11 +192,10 @@ def named_nodes(security: ClusterSecurity, peer: Peer) -> list[NodeId]:
     if peer.certificate is None:
         return []
     nodes = []
-    for kind, value in peer.certificate.details.get("subjectAltName", ()):
-        if kind == "URI" and value.startswith(_SCHEME):
-            namespace, _, key = value.removeprefix(_SCHEME).partition("/")
-            with suppress(ConfigurationError):  # not a valid node ID
-                nodes.append(NodeId(unquote(key), unquote(namespace)))
+    for uri in _node_uris(peer.certificate):
+        namespace, _, key = uri.removeprefix(_SCHEME).partition("/")
+        with suppress(ConfigurationError):  # not a valid node ID
+            nodes.append(NodeId(unquote(key), unquote(namespace)))
     return nodes
 
 

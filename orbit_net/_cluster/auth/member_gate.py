@@ -28,6 +28,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import approves, discard
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
+from orbit_net._cluster.auth.cluster_security import presented
 from orbit_net._cluster.auth.refusal_log import RefusalLog
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ class MemberGate:
         if node_id == self._own:
             return f"the peer claims to be this node, {node_id}"
         if not self._authenticates(peer, node_id):
-            return f"the peer is not authenticated as {node_id}"
+            return f"the peer is not authenticated as {node_id}{presented(self._security, peer)}"
         return None if self.includes(node_id, known=known) else not_a_member(node_id)
 
     def _authenticates(self, peer: Peer, node_id: NodeId) -> bool:
@@ -171,11 +172,16 @@ def is_local(peer: Peer) -> bool:
     return bool((getattr(host, "ipv4_mapped", None) or host).is_loopback)
 
 
-def operator_requirement(security: ClusterSecurity | None) -> str:
-    """Return what an operator's call requires, for the message of a rejection."""
+def operator_requirement(security: ClusterSecurity | None, peer: Peer) -> str:
+    """Return what an operator's call requires, and what ``peer`` has instead, for the message of a rejection."""
     if security is None or security.trust_loopback:
-        return "a node's certificate, or a call from this node's own machine"
-    return "a node's certificate (--cert) or the cluster's secret (--as-node), since security.trust_loopback is false"
+        needed = "a node's certificate, or a call from this node's own machine"
+    else:
+        needed = "a node's certificate (--cert) or the cluster's secret (--as-node)"
+        needed += ", since security.trust_loopback is false"
+    if credentials := presented(security, peer):
+        return f"{needed}. The caller is not a member of the cluster{credentials}"
+    return needed
 
 
 def _as_reason(result: object) -> str:

@@ -80,7 +80,7 @@ class OperatorService(OperatorServiceBase):
         """Raise PERMISSION_DENIED unless the caller may change the node."""
         peer = current_call().peer
         if not self.is_operator(peer):
-            reason = f"this operation requires {operator_requirement(self._parts.config.security)}"
+            reason = f"this operation requires {operator_requirement(self._parts.config.security, peer)}"
             raise self._gate.refusal(peer, reason)
 
     def is_operator(self, peer: Peer) -> bool:

@@ -6,6 +6,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.auth.member_gate import operator_requirement
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
@@ -96,6 +97,22 @@ async def test_peer_access_check_admits_only_authenticated_members_other_than_it
     objection = gate.objection(holder(("DNS", "n1")), node)
     assert objection is None if reason is None else reason in objection
     assert gate.refused == (reason is not None)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("peer", "credentials"),
+    [
+        (holder(("URI", "orbit://default/x"), ("DNS", "n1")), "names 'orbit://default/x'"),
+        (holder(("DNS", "n1.example"), ("DNS", "localhost")), "names 'n1.example, localhost'"),
+        (holder(), "names no node"),
+        (Peer(HERE, identity=N2), "the secret as 'prod:n2'"),
+    ],
+)
+async def test_rejection_says_what_the_peer_has_authenticated_as(peer, credentials):
+    security = ClusterSecurity(trust_loopback=False)
+    assert MemberGate(NodeId("me"), {N1}.__contains__, security).objection(peer, N1).endswith(credentials)
+    assert operator_requirement(security, peer).endswith(credentials)
 
 
 @pytest.mark.slow

@@ -64,7 +64,7 @@ class Guard:
             return None
         return (
             f"etcdserver: permission denied: the keys under {prefix.decode()} hold the state of actors, and require "
-            f"{operator_requirement(self.security)}"
+            f"{operator_requirement(self.security, current_call().peer)}"
         )
 
     def check(self, key: bytes, range_end: bytes = b"") -> None:
@@ -81,7 +81,7 @@ class Guard:
         if any(is_member(self._gate, peer, NodeId.parse(name)) for name in self._consensus.recognition.members):
             return
         if not security.trust_loopback:
-            raise self._gate.refusal(peer, f"this operation requires {operator_requirement(security)}")
+            raise self._gate.refusal(peer, f"this operation requires {operator_requirement(security, peer)}")
         if security.authorize is None:
             _log.log(
                 self._client_changes.level(anyio.current_time()),
