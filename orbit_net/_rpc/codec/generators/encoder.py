@@ -6,10 +6,12 @@ message again to find the cause.
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from struct import Struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._rpc.codec.fields import FIXED
+from orbit_net._rpc.codec.generators.decoder import has_rows
 from orbit_net._rpc.codec.runtime import Members, lengths, write
 
 if TYPE_CHECKING:
@@ -26,6 +28,8 @@ _WRITERS = {
     "sint64": "unsigned64",
     "enum": "signed32",
 }
+_MIN_ROWS: Final = 8
+"""The length from which a list goes to its row writer. That is slower than the general encoder for the first row."""
 
 
 def write_encoder(source: Source, fields: list[Field]) -> None:
@@ -40,9 +44,9 @@ def write_encoder(source: Source, fields: list[Field]) -> None:
             if field.key is not None:
                 write_map(source, field, field.key)
             elif field.repeated:
-                write_repeated(source, field)
+                write_repeated(source, field, has_writer=has_rows(field))
             else:
-                _single(source, field, flags.get(field.group))
+                write_single(source, field, flags.get(field.group))
         # Fields of a newer schema must survive forwarding (protobuf, "Unknown Fields").
         with source.block("if message._unknown_fields:"):
             source.line("parts.append(message._unknown_fields)")
@@ -56,7 +60,8 @@ def _flags(fields: list[Field]) -> dict[str | None, str]:
     return {group: f"seen_{number}" for number, group in enumerate(several)}
 
 
-def _single(source: Source, field: Field, flag: str | None) -> None:
+def write_single(source: Source, field: Field, flag: str | None) -> None:
+    """Add the singular field with ``value``, if it is set. ``flag`` is the variable of its oneof."""
     kind, label = field.kind, str(field.number)
     if field.presence:
         with source.block("if value is not None:"):
@@ -146,8 +151,11 @@ def _packer(source: Source, kind: Kind, label: str) -> str:
     return source.constant(f"pack_{label}", Struct("<" + FIXED[kind.type][0]).pack)
 
 
-def write_repeated(source: Source, field: Field) -> None:
-    """Add the repeated field whose elements are in ``value``."""
+def write_repeated(source: Source, field: Field, *, has_writer: bool = False) -> None:
+    """Add the repeated field whose elements are in ``value``.
+
+    With ``has_writer``, a long list is first offered to ``rows_NUMBER``, its row writer (:mod:`.row_writer`).
+    """
     kind, label = field.kind, str(field.number)
     append = f"parts += ({write(field.tag(2))!r}, write(len(value)), value)"
     if field.packed and kind.type in FIXED:
@@ -158,7 +166,8 @@ def write_repeated(source: Source, field: Field) -> None:
         source.line("value = sequence(value)")
     with source.block("if value:"):
         if not field.packed:
-            with source.block("for value in value:"):
+            is_left = f"if len(value) < {_MIN_ROWS} or not rows_{label}(value, parts):"
+            with source.block(is_left) if has_writer else nullcontext(), source.block("for value in value:"):
                 write_value(source, kind, label, field.tag())
             return
         if kind.type == "bool":

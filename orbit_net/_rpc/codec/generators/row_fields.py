@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._rpc.codec.classes.oneofs import assignment
 from orbit_net._rpc.codec.fields import FIXED, VARINT, Kind, fields_of
-from orbit_net._rpc.codec.generators.decoder import FOLD, FOLD_MANY, WIDE, default_of, has_hooks
+from orbit_net._rpc.codec.generators.decoder import FOLD, FOLD_MANY, MAX_ROW_NUMBER, WIDE, default_of, has_hooks
 from orbit_net._rpc.codec.generators.expansion import blocks_of, note_class
 from orbit_net._rpc.codec.runtime import SECONDS_BY_BYTE, Members, write
 
@@ -40,8 +40,6 @@ MAX_DEPTH: Final = 2 * _MAX_LEVELS + 1
 """The levels of nesting that a row may use: each message may have a map entry, and the last entry a timestamp."""
 _MAX_FIELDS: Final = 80
 """Fields of all classes in one loop. That bounds the time to compile it."""
-_MAX_NUMBER: Final = 2_047
-"""The highest field number whose tag has two bytes."""
 
 _TOO_SHORT: Final[list[Any]] = [None] * 128
 """The half of a table for the bytes that end a varint too early. Adding None raises, which saves a comparison."""
@@ -92,7 +90,7 @@ class FieldWriter:
     def row(self, field: Field) -> None:
         """Read an element of the list ``field``, which has ``size`` bytes, into ``message``."""
         self._source.lines("at = 0", "tag = row[0]")
-        self._message(field.kind.cls, _Place("message", (), frozenset({field.tag()})), "size")
+        self._message(field.kind.cls, _Place("message", (), frozenset({_tag_of(field)[0]})), "size")
 
     def _charge(self, blocks: int | str) -> None:
         if self._counted and blocks:
@@ -129,7 +127,7 @@ class FieldWriter:
 
     def _can_read(self, field: Field, outer: tuple[Any, ...]) -> bool:
         kind = field.kind
-        if field.number > _MAX_NUMBER or kind.delimited or (kind.wrapper and not kind.native):
+        if field.number > MAX_ROW_NUMBER or kind.delimited or (kind.wrapper and not kind.native):
             return False
         return kind.type != "message" or kind.native == "timestamp" or self.admits(kind.cls, outer)
 
@@ -317,9 +315,10 @@ def _blocks_of(kind: Kind) -> int:
 def _is_next(field: Field, fields: list[Field], message: _Place, end: str) -> str:
     """Return the condition that ``field`` of a message is next in the row."""
     first, *second = _tag_of(field)
-    conditions = [f"tag == {first}", *(f"row[at + 1] == {byte}" for byte in second)]
+    conditions = [f"tag == {first}"]
     if first in message.followers:  # reading a field of the outer message would make the row a miss
         conditions.append(f"at < {end}")
+    conditions += [f"row[at + 1] == {byte}" for byte in second]
     if field.group is not None:  # a second member of a oneof is a miss
         earlier = [one for one in fields if one.group == field.group and one.number < field.number]
         conditions += [f"{message.name}.{one.name} is None" for one in earlier]

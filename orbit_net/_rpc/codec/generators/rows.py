@@ -35,6 +35,9 @@ A list has 1,000 rows, and row 501 has a field that the class does not know.
 If every row had an unknown field, each call of the loop would be wasted. So after a call that decodes fewer than 4
 rows, the general decoder reads about 32 rows before it calls the loop again.
 
+Some lists repeat one row many times, such as the results of a batch. After two equal rows without a list, a map or a
+nested message, the loop copies the message for as long as the same bytes follow. A loop that counts does not.
+
 :mod:`.row_fields` writes the code for the fields of a row.
 
 Which lists get a loop
@@ -43,7 +46,7 @@ Which lists get a loop
 Compiling a row loop takes about 8 ms. So the codec compiles one only after it has decoded 256 KiB of messages that
 contain the list. Some lists never get a row loop, chiefly these:
 
-- The list's field number is above 15.
+- The list's field number is above 2,047.
 - The class of the rows has 32 or more fields.
 - The class of the rows has hooks that run the program's own code, such as a custom ``__setattr__`` or a ``__del__``.
 
@@ -67,8 +70,11 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._rpc.codec.generators.decoder import SLICED
+from orbit_net._rpc.codec.classes.oneofs import assignment
+from orbit_net._rpc.codec.fields import fields_of
+from orbit_net._rpc.codec.generators.decoder import SLICED, is_tag_at
 from orbit_net._rpc.codec.generators.row_fields import MAX_DEPTH, FieldWriter
+from orbit_net._rpc.codec.runtime import write
 from orbit_net._rpc.codec.source import Source
 
 if TYPE_CHECKING:
@@ -80,8 +86,6 @@ _MIN_HITS: Final = 4
 """Rows that save about as much time as a miss wastes."""
 _PAUSE: Final = 32
 """Rows that are left to the general decoder after a miss with fewer hits. That bounds the waste on a list of misses."""
-_ROW_HEADER: Final = 2
-"""Bytes before the content of a short row: one for its tag, and one for its length."""
 _MISSES: Final = (IndexError, KeyError, TypeError, ValueError, struct.error)
 
 
@@ -97,16 +101,19 @@ def rows_source(field: Field, *, counted: bool) -> Source | None:
         return None
     with source.block("def rows(data, position, end, depth, state, found):"):
         source.line(f"if depth <= {MAX_DEPTH}: return position, end")
-        source.lines("first = len(found)", "size = 0", "has_next = True")
+        source.lines("first = len(found)", "size = 0", "has_next = True", "previous = b''")
         if counted:
             source.lines("paid_rows = first", "paid_position = position", "blocks = 0")
         # CPython 3.11 specialises a function in the middle of a call only at an unconditional jump back.
         with source.block("while True:"):
             with source.block("try:"):
-                _copy_row(source, field.tag())
+                _copy_row(source, field)
                 writer.row(field)
             source.line(f"except {source.constant('MISSES', _MISSES)}: break")
-            source.lines("found.append(message)", "position = stop")
+            source.line("found.append(message)")
+            if not counted:
+                _repetitions(source, field)
+            source.line("position = stop")
             if counted:
                 source.line("blocks += cost")
                 with source.block(f"if blocks > {_BATCH}:"):
@@ -117,20 +124,45 @@ def rows_source(field: Field, *, counted: bool) -> Source | None:
             with source.block("if not state.reserve.take(blocks):"):
                 source.lines("del found[paid_rows:]", "return paid_position, end")
         source.line(f"if len(found) - first >= {_MIN_HITS}: return position, position")
-        source.line(f"return position, position + {_PAUSE} * (size + {_ROW_HEADER})")
+        source.line(f"return position, position + {_PAUSE} * (size + {_header_size(field)})")
     return source
 
 
-def _copy_row(source: Source, tag: int) -> None:
+def _repetitions(source: Source, field: Field) -> None:
+    """If ``row`` equals the previous one, append a copy of ``message`` for each further repetition of its bytes."""
+    cls = field.kind.cls
+    fields = fields_of(cls)
+    if any(one.repeated or one.key for one in fields):
+        return
+    # The copies share their values, so those must be immutable.
+    is_flat = [f"message.{one.name} is None" for one in fields if one.kind.type == "message"]
+    with source.block(f"if {' and '.join(['row == previous', *is_flat])}:"):
+        source.lines("framed = data[position:stop]", "step = stop - position")
+        with source.block("while data.startswith(framed, stop, end):"):
+            source.line(f"copy = new({source.constant('Row', cls)})")
+            for name in (*(one.name for one in fields), "_unknown_fields"):
+                source.line(assignment(source, cls, name, f"message.{name}", "copy"))
+            source.lines("found.append(copy)", "stop += step")
+        source.line(f"has_next = data.startswith({write(field.tag())!r}, stop, end)")
+    source.line("previous = row")
+
+
+def _header_size(field: Field) -> int:
+    """Return the bytes before the content of a short row: its tag, and one for its length."""
+    return len(write(field.tag())) + 1
+
+
+def _copy_row(source: Source, field: Field) -> None:
     """Copy the ``size`` bytes of the row at ``position``, and one more, into ``row``. The row ends at ``stop``."""
-    source.lines("size = data[position + 1]", f"start = position + {_ROW_HEADER}")
+    header = _header_size(field)
+    source.lines(f"size = data[position + {header - 1}]", f"start = position + {header}")
     with source.block("if size > 127:"):
         # A varint has 7 bits per byte. Subtracting 1 from the second byte cancels the first one's continuation bit.
         # A length of three bytes also comes out as too large.
         source.lines("size += (data[start] - 1) * 128", "start += 1", f"if size >= {SLICED}: break")
     # The general decoder reads an empty row.
     source.lines("if not size: break", "stop = start + size")
-    with source.block(f"if stop < end and data[stop] == {tag}:"):
+    with source.block(f"if stop < end and {is_tag_at(field, 'stop')}:"):
         source.line("row = data[start:stop + 1]")
     with source.block("else:"):
         source.lines("if stop > end: break", r"row = data[start:stop] + b'\0'", "has_next = False")

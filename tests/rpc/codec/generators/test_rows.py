@@ -68,8 +68,16 @@ class Rare(pb.Message):
     text: str | None = pb.field(300, "string", optional=True, group="choice")
 
 
-def page_of(row):
-    fields = [("rows", list[row], pb.field(1, "message", repeated=True)), ("token", str, pb.field(2, "string"))]
+@dataclass(eq=False, repr=False)
+class Result(pb.Message):
+    ok: bool = pb.field(1, "bool")
+    text: str = pb.field(2, "string")
+    money: Money | None = pb.field(100, "message", optional=True)
+    agreed: bool = pb.field(101, "bool")
+
+
+def page_of(row, number=1):
+    fields = [("rows", list[row], pb.field(number, "message", repeated=True)), ("token", str, pb.field(2, "string"))]
     return dataclasses.make_dataclass("Page", fields, bases=(pb.Message,), eq=False, repr=False)
 
 
@@ -133,7 +141,7 @@ def rows_of(cls, chance, count):
     return [bytes(message_of(cls, chance)) for _ in range(count)]
 
 
-def damaged(rows, chance):
+def damaged(rows, chance, tag=b"\n"):
     """Return a page in which one row is unusual or invalid, within its frame or with it."""
     rows, index = list(rows), chance.randrange(1, len(rows))
     row, other = bytearray(rows[index] or b"\0"), chance.choice(rows)
@@ -141,7 +149,7 @@ def damaged(rows, chance):
     byte = chance.choice([0, 1, 8, 10, 16, 18, 127, 128, 255, row[at] ^ 128, (row[at] + 1) % 256, abs(row[at] - 1)])
     changed = row[:at] + bytes([byte]) + row[at + 1 :]
     rows[index] = bytes(chance.choice([changed] * 6 + [row[:at], row + other, row + b"\xf8\x07\x01", b""]))
-    data = bytearray(b"".join(map(framed, rows)) + chance.choice([b"", b"\x12\x01x"]))
+    data = bytearray(b"".join(framed(one, tag) for one in rows) + chance.choice([b"", b"\x12\x01x"]))
     if chance.random() < 0.1:
         data[chance.randrange(len(data))] = byte
     return bytes(data[: chance.randrange(len(data))] if chance.random() < 0.05 else data)
@@ -203,6 +211,30 @@ def test_varied_and_damaged_orders_decode_as_without_the_loop():
 @pytest.mark.parametrize("row", ROWS)
 def test_varied_and_damaged_rows_of_every_type_decode_as_without_the_loop(row):
     compare(row, 2, 50)
+
+
+@pytest.mark.parametrize("number", [1, 100])
+def test_repeated_and_damaged_rows_decode_as_without_the_loop(number):
+    chance, page, tag = Random(3), page_of(Result, number), write(number << 3 | 2)
+    pool = [bytes(Result(True)), bytes(Result(True, agreed=True)), *rows_of(Result, chance, 6)]
+    for _ in range(40):
+        rows = [row for row in chance.choices(pool, k=5) for _ in range(chance.choice([1, 2, 3, 30]))]
+        for data in (b"".join(framed(row, tag) for row in rows), damaged(rows, chance, tag)):
+            assert outcome(LOOP, page, data) == outcome(PLAIN, page, data), data
+            blocks = chance.choice([5_000, chance.randrange(700)])
+            assert counted_outcome(LOOP, page, data, blocks) == counted_outcome(PLAIN, page, data, blocks), data
+
+
+@pytest.mark.parametrize("row", [Result(True), Result(True, agreed=True), Result(money=Money("EUR"))])
+def test_equal_rows_with_a_long_tag_are_read_by_the_loop_into_separate_messages(row):
+    page = page_of(Result, 100)
+    data = bytes(page([row] * 100))
+    with decoders(LOOP, page):
+        assert general_calls(Result, lambda: page.parse(data)) == 1
+        rows = page.parse(data).rows
+    assert rows == [row] * 100
+    mutable = [*rows, *(one.money for one in rows if one.money is not None)]
+    assert len(set(map(id, mutable))) == len(mutable)
 
 
 USUAL = bytes(Order("order", ours.Colour(1), Money("EUR", 300), timestamp_value(2**30, 5 * 10**8), ["a"], {"k": "v"}))
