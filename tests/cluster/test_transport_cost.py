@@ -85,9 +85,9 @@ async def layer_calls(call):
 @pytest.mark.parametrize(
     ("message_for", "key_for", "per_node", "limit"),
     [
-        pytest.param(lambda _: Commit(ID), lambda n: StringKey(str(n)), 2_000, 20, id="commit"),
-        pytest.param(prepare_for, lambda n: StringKey(str(n)), 2_000, 31, id="prepare"),
-        pytest.param(prepare_for, Int64Key, 20, 42, id="prepare-on-many-nodes"),
+        pytest.param(lambda _: Commit(ID), lambda n: StringKey(str(n)), 2_000, 6, id="commit"),
+        pytest.param(prepare_for, lambda n: StringKey(str(n)), 2_000, 21, id="prepare"),
+        pytest.param(prepare_for, Int64Key, 20, 34, id="prepare-on-many-nodes"),
     ],
 )
 async def test_broadcast_has_a_small_constant_cost_per_target(message_for, key_for, per_node, limit):
@@ -114,13 +114,14 @@ async def test_prepare_has_a_small_constant_cost_per_operation():
             assert calls < 85 + 4.5 * size
 
 
-async def test_each_result_of_a_broadcast_is_decoded_in_one_function_call():
+async def test_results_of_a_broadcast_are_encoded_and_decoded_without_a_function_call_for_each():
     response = BroadcastMessageResponse(results=[TransactionMessageResponse(success=True, agreed=True)] * 100)
     data = bytes(response)
-    assert BroadcastMessageResponse.FromString(data) == response
+    for _ in range(400):  # until the row loop and the row writer are compiled
+        assert bytes(BroadcastMessageResponse.FromString(data)) == data
     with recorded_calls() as codes:
-        BroadcastMessageResponse.FromString(data)
-    assert len(codes) < 130
+        bytes(BroadcastMessageResponse.FromString(data))
+    assert len(codes) < 30
 
 
 class RecordingExchange:
@@ -153,11 +154,12 @@ async def test_batched_prepare_and_its_results_have_a_constant_cost_per_target(n
 
 
 @pytest.mark.parametrize("size", [64, 640])
-async def test_conversion_has_a_small_constant_cost_per_raft_entry(size):
+async def test_conversion_takes_no_call_per_raft_entry(size):
     entries = tuple(Entry(1, index + 1, b"{}") for index in range(size))
     request = AppendEntriesRequest(1, "default:a", "default:b", 0, 0, entries)
 
     async def convert():
-        assert append_from_proto(append_to_proto(request), "default:b") == request
+        return append_from_proto(append_to_proto(request), "default:b")
 
-    assert await layer_calls(convert()) < 30 + 3 * size
+    assert await convert() == request
+    assert await layer_calls(convert()) < 40

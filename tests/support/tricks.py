@@ -92,6 +92,7 @@ OWN_CLASSES = {
     "_base/public.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",
+    "_cluster/model/frozen.py",
     "_rpc/codec/generators/compilation.py",
     "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",

@@ -93,7 +93,7 @@ class Lookup:
         if not self.leased:
             return 0
         try:
-            return _checked(self._directory.incarnation_of(node_id), int)
+            return checked_answer(self._directory.incarnation_of(node_id), int)
         except BaseException as error:  # noqa: BLE001 - a directory may be a user's
             self._log_failure(error, node_id)
             return 0
@@ -136,7 +136,7 @@ class Lookup:
             return None
         try:
             owner = self._directory.cached_owner(reference)
-            return owner if owner is None else _checked(owner, NodeId)
+            return owner if owner is None else checked_answer(owner, NodeId)
         except BaseException as error:  # noqa: BLE001 - likewise
             self._log_failure(error, reference)
             return None
@@ -191,9 +191,9 @@ class Lookup:
             try:
                 answer = await pending
             except TypeError:
-                check_awaitable(getattr(question, "__qualname__", "each lookup of a directory"), pending)
+                check_lookup(question, pending)
                 raise
-            return answer if type(answer) is kind else _checked(answer, kind)
+            return answer if type(answer) is kind else checked_answer(answer, kind)
         except OrbitError:
             raise
         except BaseException as error:
@@ -217,11 +217,17 @@ def check_resolver(name: str, resolver: object) -> None:
     implements(name, resolver, "a NodeResolver, such as StaticNodeResolver(nodes)", _RESOLVER)
 
 
+def check_lookup(lookup: object, result: object) -> None:
+    """Raise a :class:`TypeError` that names a directory's method if its result is not awaitable."""
+    check_awaitable(getattr(lookup, "__qualname__", "each lookup of a directory"), result)
+
+
 def _always(_: object) -> bool:
     return True
 
 
-def _checked(answer: Any, kind: type[Answer]) -> Answer:
+def checked_answer(answer: Any, kind: type[Answer]) -> Answer:
+    """Return a directory's result. Raises :class:`TypeError` if it has the wrong type."""
     if not isinstance(answer, kind):
         raise TypeError(
             f"the actor directory must return {getattr(kind, '__name__', kind)}, not {type(answer).__name__}"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.public import set_module
-from orbit_net._cluster.model.frozen import builder
+from orbit_net._cluster.model.frozen import builder, list_builder
 from orbit_net._cluster.model.key import Int32Key, Int64Key, NoKey, StringKey
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net.errors import ConfigurationError
@@ -58,3 +58,5 @@ class NamespacedAddressableReference:
 
 new_string_key: Final = builder(StringKey)
 new_reference: Final = builder(AddressableReference)
+new_string_keys: Final = list_builder(StringKey)
+new_references: Final = list_builder(AddressableReference)

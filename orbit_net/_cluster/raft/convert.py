@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache
+from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.model.frozen import builder
+from orbit_net._cluster.model.frozen import LONG_LIST, builder, list_builder
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -25,6 +27,7 @@ from orbit_net._cluster.raft.storage.encoding import (
     encode_entries,
     encode_membership,
 )
+from orbit_net._rpc.codec.generators.lists import new_messages
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId, context_of
 from orbit_net.proto.orbit.consensus import (
@@ -48,6 +51,7 @@ ANY_TERM: Final = 2**63
 """The term of a hint that names none: every entry up to its index may match."""
 
 _new_entry: Final = builder(Entry)
+_new_entries: Final = list_builder(Entry)
 _new_request: Final = builder(AppendEntriesRequest)
 _new_response: Final = builder(AppendEntriesResponse)
 
@@ -134,7 +138,7 @@ def append_to_proto(request: AppendEntriesRequest, *, packed: bool = False) -> A
         leader_id=request.sender,
         prev_log_index=request.prev_log_index,
         prev_log_term=request.prev_log_term,
-        entries=[] if packed else [_entry_to_proto(entry) for entry in request.entries],
+        entries=[] if packed else _entries_to_proto(tuple(request.entries)),
         leader_commit=request.leader_commit,
         context=request.context,
         packed_entries=encode_entries(request.entries) if packed else b"",
@@ -147,7 +151,7 @@ def append_from_proto(message: AppendEntriesRequestProto, target: str) -> Append
     entries: Sequence[Entry] = decode_entries(message.packed_entries)
     # Orbit-RS does not send the packed form.
     if message.entries:
-        entries = [_entry_from_proto(entry) for entry in message.entries]
+        entries = _entries_from_proto(message.entries)
     # The core relies on consecutive indexes and non-decreasing terms: a misplaced entry would be committed at the wrong
     # index, and an inflated term would win elections.
     term = 0
@@ -269,6 +273,22 @@ def message_from_proto(message: PeerMessageProto, target: str) -> Message:
     raise DecodeError("unknown Raft message type")
 
 
+def _entries_to_proto(entries: Sequence[Entry]) -> list[LogEntryProto]:
+    """Return :func:`_entry_to_proto` of each entry. A long list of plain commands takes no call per entry."""
+    if len(entries) >= LONG_LIST:
+        with suppress(AttributeError, UnicodeDecodeError):
+            commands = [each.command.decode() for each in entries if each.membership is None and not each.context]
+            if len(commands) == len(entries) and all(commands):
+                return new_messages(
+                    LogEntryProto,
+                    term=[each.term for each in entries],
+                    index=[each.index for each in entries],
+                    command=commands,
+                    timestamp=[each.timestamp for each in entries],
+                )
+    return [_entry_to_proto(entry) for entry in entries]
+
+
 def _entry_to_proto(entry: Entry) -> LogEntryProto:
     # The no-op that starts a term (§8). Orbit-RS parses every command as JSON, so send its no-op command.
     no_op = not entry.command
@@ -291,6 +311,18 @@ def _command_text(entry: Entry) -> str:
         f"cannot send Raft entry {entry.index}: its command must be a str or UTF-8 bytes; encode other data, for "
         "example as JSON or Base64"
     )
+
+
+def _entries_from_proto(rows: Sequence[LogEntryProto]) -> list[Entry]:
+    """Return :func:`_entry_from_proto` of each row. A long list of plain commands takes no call per entry."""
+    if len(rows) >= LONG_LIST:
+        commands = [row.command.encode() for row in rows if not (row.no_op or row.membership or row.context)]
+        if len(commands) == len(rows):
+            terms = [row.term for row in rows]
+            indexes = [row.index for row in rows]
+            timestamps = [row.timestamp for row in rows]
+            return _new_entries(len(rows), terms, indexes, commands, repeat(None), timestamps, repeat(()))
+    return [_entry_from_proto(row) for row in rows]
 
 
 def _entry_from_proto(message: LogEntryProto) -> Entry:

@@ -30,7 +30,7 @@ from orbit_net._cluster.transactions.core.messages import (
 )
 from orbit_net._cluster.transactions.lookups import AfterLookup, TimedLookup
 from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
-from orbit_net._cluster.transactions.transaction_id import as_text, reference_of
+from orbit_net._cluster.transactions.transaction_id import as_text, references_of
 from orbit_net._cluster.transactions.transport import coordinator_of, is_by_hand
 from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError
 from orbit_net.net import Peer
@@ -38,7 +38,7 @@ from orbit_net.security import MemberGate
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection
 
     from orbit_net._cluster.transactions.behaviour import Participants
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
@@ -477,10 +477,10 @@ def checked(read: Callable[[], Value]) -> Value:
         raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
 
 
-def targets_of(names: Iterable[tuple[str, str]]) -> list[AddressableReference]:
+def targets_of(names: Collection[tuple[str, str]]) -> list[AddressableReference]:
     """Return the actors that a request names by type and key. Raises :class:`GRPCError`."""
     try:
-        return [reference_of(actor_type, key) for actor_type, key in names]
+        return references_of(names)
     except ConfigurationError as error:
         raise GRPCError(Status.INVALID_ARGUMENT, f"Target.actor_type: {error}") from error
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 from orbit_net._base.contracts import Method, implements, is_written
@@ -9,7 +10,7 @@ from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.transaction_id import name_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from orbit_net._cluster.transactions.core.messages import TransactionOperation, TransactionState, TransactionVote
     from orbit_net._cluster.transactions.transaction_id import TransactionId
@@ -110,6 +111,16 @@ class ParticipantRegistry:
 
     def __repr__(self) -> str:
         return f"<ParticipantRegistry of {len(self._participants)}>"
+
+
+_FIND: Final = ParticipantRegistry.find
+
+
+def registered_by_name(participants: Participants) -> Mapping[tuple[str, str], TransactionParticipant]:
+    """Return a live view of a registry by actor type and key. It is empty unless ``find`` is the registry's own."""
+    find: Any = getattr(participants, "find", None)
+    is_own = type(find) is MethodType and find.__func__ is _FIND
+    return find.__self__._participants if is_own else {}  # noqa: SLF001 - of this module
 
 
 @set_module("orbit_net.transactions")

@@ -29,7 +29,7 @@ from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
 from orbit_net._cluster.transactions.lookups import AfterLookup, TimedLookup
 from orbit_net._cluster.transactions.manual import ManualTransactions
 from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
-from orbit_net._cluster.transactions.transaction_id import name_of
+from orbit_net._cluster.transactions.transaction_id import key_texts
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
     BroadcastResult,
@@ -40,6 +40,7 @@ from orbit_net._cluster.transactions.transport import (
     retry_table,
 )
 from orbit_net._rpc.client.interceptors import contained
+from orbit_net._rpc.codec.generators.lists import new_messages
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError, TransactionRefused
 from orbit_net.model import NodeId
@@ -498,9 +499,10 @@ class GrpcTransactionMessageSender(Openable):
     def _broadcast_request(
         self, targets: list[AddressableReference], message: TransactionMessage, limit: _TimeLimit
     ) -> BroadcastMessageRequest:
+        types = [target.addressable_type for target in targets]
         return BroadcastMessageRequest(
             sender_node_id=str(self.node_id),
-            targets=[Target(*name_of(target)) for target in targets],
+            targets=new_messages(Target, actor_type=types, actor_key=key_texts(targets)),
             message=TransactionMessageConverter.to_proto(message),
             timeout_ms=limit.milliseconds,
             inline_reply=True,
@@ -569,9 +571,13 @@ def _grouped(
 ) -> dict[NodeId, list[AddressableReference]]:
     """Group the resolved targets by node. Failed lookups are recorded in ``found``."""
     groups: defaultdict[NodeId, list[AddressableReference]] = defaultdict(list)
+    by_identity: dict[int, list[AddressableReference]] = {}  # hashing a NodeId takes a call
     for target, owner in zip(targets, owners, strict=True):
-        if isinstance(owner, NodeId):
-            groups[owner].append(target)
+        if (group := by_identity.get(id(owner))) is not None:
+            group.append(target)
+        elif isinstance(owner, NodeId):
+            group = by_identity[id(owner)] = groups[owner]
+            group.append(target)
         elif owner is None:
             continue
         elif hasattr(target, "addressable_type"):

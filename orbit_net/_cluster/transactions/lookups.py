@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._cluster.directory.lookup import Lookup
+from orbit_net._cluster.directory.lookup import Lookup, check_lookup, checked_answer
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.status import Status
@@ -67,14 +68,17 @@ class TimedLookup(Lookup):
         There is usually one batch. If lookups are still running after half of the time, the finished ones form a batch,
         so that a lookup that hangs fails only its own actor.
         """
-        owners: Owners = list(map(self.cached_owner, actors)) if self._caches else [None] * len(actors)
-        unknown = [index for index, owner in enumerate(owners) if owner is None]
+        owners: Owners = [None] * len(actors)
+        unknown: Sequence[int] = range(len(actors))
+        if self._caches:
+            owners = list(map(self.cached_owner, actors))
+            unknown = [index for index, owner in enumerate(owners) if owner is None]
         if not unknown:
             await send(owners)
             return
         # The extra item makes drain() start a task for the finished lookups, even if only the last lookup waits.
         queue: deque[int | None] = deque(unknown if len(actors) == 1 else [*unknown, None])
-        halfway = (anyio.current_time() + deadline) / 2
+        halfway = (current_backend().clock() + deadline) / 2
         unresolved = len(unknown)
         unresolved_at_last_batch = len(actors)
         all_resolved = Signal()
@@ -85,10 +89,21 @@ class TimedLookup(Lookup):
             with anyio.CancelScope(deadline=deadline):
                 while queue and (index := queue.popleft()) is not None:
                     result: NodeId | OrbitError | None = None
+                    # Hot path: this is _ask(), whose coroutine would cost more than a resolver that has the answer.
                     try:
-                        result = await self._ask(query, actors[index], NodeId)
+                        pending = query(actors[index])
+                        try:
+                            owner = await pending
+                        except TypeError:
+                            check_lookup(query, pending)
+                            raise
+                        result = owner if type(owner) is NodeId else checked_answer(owner, NodeId)
                     except OrbitError as error:
                         result = error
+                    except BaseException as error:  # noqa: BLE001 - a resolver may be a user's
+                        self._log_failure(error, actors[index])
+                        result = self._failure(error, actors[index])
+                        result.__cause__ = error
                     finally:
                         owners[index] = lookup_timed_out(actors[index]) if result is None else result
                         unresolved -= 1

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.model.frozen import LONG_LIST
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
@@ -11,10 +13,12 @@ from orbit_net._cluster.transactions.core.messages import (
     Prepare,
     TransactionVote,
     new_acknowledge,
+    new_acknowledges,
     new_vote,
+    new_votes,
 )
-from orbit_net._cluster.transactions.transaction_id import as_text
-from orbit_net._cluster.transactions.transport import Delivery, new_delivery
+from orbit_net._cluster.transactions.transaction_id import all_as_text, as_text
+from orbit_net._cluster.transactions.transport import Delivery, new_deliveries, new_delivery
 from orbit_net.errors import DecodeError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -79,10 +83,30 @@ def deliveries_of(
             raise DecodeError(
                 f"a transaction broadcast response has {len(response.results)} results for {number} target actors"
             )
-        return [delivery_of(result, target, message) for result, target in zip(response.results, targets, strict=True)]
+        rows = zip(response.results, targets, strict=True)
+        return _all_agreed(response.results, targets, message) or [delivery_of(*row, message) for row in rows]
     if not response.failed_sends:
         return [Delivery()] * number
     # Orbit-RS reports only the number of failures, which is unambiguous for a single target.
     if number == 1:
         return [Delivery(TransactionRefused("; ".join(response.errors) or "no reason given"))]
     return None
+
+
+def _all_agreed(
+    results: Sequence[TransactionMessageResponse], targets: Sequence[AddressableReference], message: TransactionMessage
+) -> list[Delivery] | None:
+    """Return what :func:`delivery_of` does for each result, at half its cost, or None unless all just agree."""
+    count, kind = len(results), type(message)
+    if count < LONG_LIST or kind not in (Prepare, Commit, Abort):
+        return None
+    times = [each.processing_time_ms / 1_000 for each in results if each.agreed and each.success and each.reply is None]
+    if len(times) < count:
+        return None
+    identities, actors = repeat(message.transaction_id), all_as_text(targets)
+    replies: Sequence[TransactionMessage]
+    if kind is Prepare:
+        replies = new_votes(count, identities, actors, repeat(PLAIN_YES))
+    else:
+        replies = new_acknowledges(count, identities, actors, repeat(True), repeat(None))
+    return new_deliveries(count, repeat(None), replies, times)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
+from itertools import repeat
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import anyio
 from grpclib.const import Status
@@ -22,7 +23,7 @@ from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
 from orbit_net._cluster.transactions.authorization import TransactionGate, checked, state_for_participant, targets_of
 from orbit_net._cluster.transactions.batch_service import ExchangeService
-from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant
+from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant, registered_by_name
 from orbit_net._cluster.transactions.convert import (
     TransactionIdConverter,
     TransactionMessageConverter,
@@ -42,13 +43,14 @@ from orbit_net._cluster.transactions.core.messages import (
     Vote,
 )
 from orbit_net._cluster.transactions.response import PLAIN_YES
-from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net._cluster.transactions.transaction_id import as_text, reference_of
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
     MOST_TARGETS,
     coordinator_of,
     for_each,
 )
+from orbit_net._rpc.codec.generators.lists import new_messages
 from orbit_net.errors import InvocationFailed, OrbitError, TransactionRefused
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageResponse,
@@ -81,6 +83,8 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
+Name: TypeAlias = tuple[str, str]
+"""An actor's type and the text of its key."""
 
 _TIMEOUT: Final = 5.0
 """Timeout, in seconds, for a reply that is sent to the coordinator as a separate message."""
@@ -93,6 +97,7 @@ _PARTICIPANTS = (
     Method("find", ("reference",), is_required=False),
     Method("knowing", ("transaction_id",), is_plain=False, is_required=False),
 )
+_DECISIONS: Final = "a participant's commit() and abort()"
 _EXPOSED: Final = "they may read the states of actors, and change them in transactions"
 """The warning that a server logs if unauthenticated peers can reach this service."""
 
@@ -164,7 +169,7 @@ class TransactionService(TransactionServiceBase):
         if self._elsewhere(reference, message):
             raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
         [own] = for_each(message, [reference])
-        return await self._deliver(reference, own, sender, request)
+        return _result_of(await self._deliver(reference, own, sender, request))
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
         """Deliver one two-phase commit message to several actors concurrently, and return each one's result.
@@ -176,27 +181,17 @@ class TransactionService(TransactionServiceBase):
             raise GRPCError(Status.INVALID_ARGUMENT, f"BroadcastMessageRequest.targets: {text}")
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
         names = [(each.actor_type, each.actor_key) for each in request.targets]
-        answers: dict[tuple[str, str], Any] = dict.fromkeys(names)  # deliver once to a target that is listed twice
-        targets = targets_of(answers)
-        queue = deque(zip(answers, targets, for_each(message, targets), strict=True))
-        interrupted = self._interrupted
-        if interrupted and len(queue) > _CONCURRENT_TARGETS:
-            # Hung participants go last. Otherwise they would fill all places in every retry, and starve the others.
-            queue = deque(sorted(queue, key=lambda row: interrupted.get(hash(row[0]), -inf)))
-
-        async def deliver() -> None:
-            while queue:
-                name, target, own = queue.popleft()
-                try:
-                    answers[name] = await self._deliver(target, own, sender, request)
-                except anyio.get_cancelled_exc_class():
-                    interrupted[hash(name)] = anyio.current_time()
-                    raise
-                if interrupted:
-                    interrupted.pop(hash(name), None)
-
-        await drain(deliver, queue, _CONCURRENT_TARGETS)
-        results = [answers[name] for name in names]
+        answers = await self._deliver_all(names, message, sender, request)
+        if len(answers) == len(names) and set(map(type, answers.values())) == {int}:
+            results = new_messages(
+                TransactionMessageResponse,
+                success=repeat(True),
+                processing_time_ms=answers.values(),
+                agreed=repeat(True),
+            )
+            return BroadcastMessageResponse(successful_sends=len(results), results=results)
+        by_name = {name: _result_of(outcome) for name, outcome in answers.items()}
+        results = [by_name[name] for name in names]
         failed = [
             f"{each.actor_type}/{each.actor_key}: {result.error_message}"
             for each, result in zip(request.targets, results, strict=True)
@@ -268,14 +263,71 @@ class TransactionService(TransactionServiceBase):
         ours = isinstance(message, QueryStatus) and message.transaction_id.coordinator == self.node_id
         return ours and self.participants.find(target) is None
 
+    async def _deliver_all(
+        self, names: list[Name], message: TransactionMessage, sender: NodeId, request: BroadcastMessageRequest
+    ) -> dict[Name, Any]:
+        """Deliver a message to the targets of a broadcast, and return each one's result as :meth:`_deliver` does."""
+        answers: dict[Name, Any] = dict.fromkeys(names)  # deliver once to a target that is listed twice
+        # Hot path: a registry finds its participants by name, and a brief Commit needs no references otherwise.
+        is_brief_commit = type(message) is Commit and request.inline_reply and request.accepts_agreed
+        registered = registered_by_name(self.participants) if is_brief_commit else {}
+        others = [name for name in answers if name not in registered]
+        targets = targets_of(others)
+        orders = dict(zip(others, zip(targets, for_each(message, targets), strict=True), strict=True))
+        queue = deque(answers)
+        interrupted = self._interrupted
+        if interrupted and len(queue) > _CONCURRENT_TARGETS:
+            # Hung participants go last. Otherwise they would fill all places in every retry, and starve the others.
+            queue = deque(sorted(queue, key=lambda name: interrupted.get(hash(name), -inf)))
+
+        async def deliver() -> None:
+            while queue:
+                name = queue.popleft()
+                try:
+                    if (participant := registered.get(name)) is not None:
+                        answers[name] = await self._commit(participant, name, message)
+                    else:
+                        target, own = orders.get(name) or (reference_of(*name), message)  # it was removed meanwhile
+                        answers[name] = await self._deliver(target, own, sender, request)
+                except anyio.get_cancelled_exc_class():
+                    interrupted[hash(name)] = anyio.current_time()
+                    raise
+                if interrupted:
+                    interrupted.pop(hash(name), None)
+
+        await drain(deliver, queue, _CONCURRENT_TARGETS)
+        return answers
+
+    async def _commit(
+        self, participant: TransactionParticipant, name: Name, message: TransactionMessage
+    ) -> TransactionMessageResponse | int:
+        """Do what :meth:`_deliver` does for a brief Commit, and build the target's reference only if it fails."""
+        began = self._clock()
+        try:
+            order = participant.commit(message.transaction_id)
+            try:
+                await order
+            except TypeError:
+                check_awaitable(_DECISIONS, order)
+                raise
+            except TransactionRefused as error:
+                reply = Acknowledge(message.transaction_id, reference_of(*name), success=False, error=str(error))
+                return self._response(str(error), reply, began)
+        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
+            return self._response(self._error_text(raised, reference_of(*name), message), None, began)
+        return int((self._clock() - began) * 1_000)
+
     async def _deliver(
         self,
         target: AddressableReference,
         message: TransactionMessage,
         sender: NodeId,
         request: TransactionMessageRequest | BroadcastMessageRequest,
-    ) -> TransactionMessageResponse:
-        """Deliver a message to one target and return the result. The target's errors are reported, not raised."""
+    ) -> TransactionMessageResponse | int:
+        """Deliver a message to one target and return the result. The target's errors are reported, not raised.
+
+        A result that only agrees is returned as its processing time in milliseconds; see :func:`_result_of`.
+        """
         began, inline = self._clock(), request.inline_reply
         reply: TransactionMessage | None = None
         try:
@@ -293,24 +345,36 @@ class TransactionService(TransactionServiceBase):
                 brief = False
                 reply = await self._dispatch(target, message, sender)
             if brief and reply is None:
-                # Hot path: keywords would double the cost of the constructor.
-                return TransactionMessageResponse(True, "", int((self._clock() - began) * 1_000), None, True)
+                return int((self._clock() - began) * 1_000)
             if not inline and reply is not None:
                 await self._answer(reply, coordinated=self._is_for_coordinator(target, message))
             # Orbit-RS reads only the success flag, not the reply.
             error = reply.error or "" if isinstance(reply, Acknowledge) and not reply.success else ""
-        except (TransactionRefused, InvocationFailed) as refusal:  # only these messages are safe to send to the peer
-            error = str(refusal) or "refused"
-        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything; the details stay in the log
+        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
+            error = self._error_text(raised, target, message)
+        return self._response(error, reply if inline else None, began)
+
+    def _error_text(self, raised: BaseException, target: AddressableReference, message: TransactionMessage) -> str:
+        """Return the text that the peer gets for a target's exception. The details stay in the log.
+
+        A fatal exception propagates.
+        """
+        if isinstance(raised, (TransactionRefused, InvocationFailed)):  # only these messages are safe to send
+            return str(raised) or "refused"
+        try:
             reraise_for_caller(raised)
             if self._serving:  # otherwise the cause was already logged once
-                _log.error("participant %s failed to process %s", target, type(message).__name__, exc_info=True)
-            error = f"{target} failed"
+                _log.error("participant %s failed to process %s", target, type(message).__name__, exc_info=raised)
+        finally:
+            del raised  # avoids a reference cycle with this frame
+        return f"{target} failed"
+
+    def _response(self, error: str, reply: TransactionMessage | None, began: float) -> TransactionMessageResponse:
         return TransactionMessageResponse(
             success=not error,
             error_message=error,
             processing_time_ms=int((self._clock() - began) * 1_000),
-            reply=TransactionMessageConverter.to_proto(reply) if inline and reply is not None else None,
+            reply=None if reply is None else TransactionMessageConverter.to_proto(reply),
         )
 
     async def _vote(self, target: AddressableReference, message: Prepare, *, brief: bool) -> Vote | None:
@@ -421,6 +485,12 @@ class TransactionService(TransactionServiceBase):
         return f"<TransactionService of {self.node_id}, {self.participants!r}>"
 
 
+def _result_of(outcome: TransactionMessageResponse | int) -> TransactionMessageResponse:
+    """Return the response for the outcome of a delivery."""
+    # Hot path: keywords would double the cost of the constructor.
+    return TransactionMessageResponse(True, "", outcome, None, True) if isinstance(outcome, int) else outcome
+
+
 async def _acknowledged(
     identity: TransactionId, target: AddressableReference, order: Awaitable[None], *, brief: bool = False
 ) -> Acknowledge | None:
@@ -431,7 +501,7 @@ async def _acknowledged(
     try:
         await order
     except TypeError:
-        check_awaitable("a participant's commit() and abort()", order)
+        check_awaitable(_DECISIONS, order)
         raise
     # Other exceptions propagate without an acknowledgement, so the coordinator resends the decision.
     except TransactionRefused as error:

@@ -11,12 +11,14 @@ from uuid import UUID, uuid4
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
+from orbit_net._cluster.model.frozen import LONG_LIST
 from orbit_net._cluster.model.known_hash import Hashed
-from orbit_net._cluster.model.reference import new_reference, new_string_key
+from orbit_net._cluster.model.reference import new_reference, new_references, new_string_key, new_string_keys
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, NodeId, NoKey, StringKey, key_from_text
 
 if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
     from random import Random
 
 
@@ -150,6 +152,16 @@ def as_text(reference: AddressableReference) -> AddressableReference:
     return reference_of(reference.addressable_type, str(key))
 
 
+def all_as_text(references: Iterable[AddressableReference]) -> list[AddressableReference]:
+    """Return :func:`as_text` of each reference, without a call for the usual ones."""
+    return [each if type(each.key) is StringKey and each.key.key != "no-key" else as_text(each) for each in references]
+
+
+def key_texts(references: Iterable[AddressableReference]) -> list[str]:
+    """Return the text of each reference's key."""
+    return [each.key.key if type(each.key) is StringKey else str(each.key) for each in references]
+
+
 def name_of(reference: AddressableReference) -> tuple[str, str]:
     """Return an actor's type and the text of its key. As a dict key, this is much cheaper than :func:`as_text`."""
     key = reference.key
@@ -161,3 +173,14 @@ def reference_of(actor_type: str, key: str) -> AddressableReference:
     if type(actor_type) is str and actor_type and type(key) is str and key != "no-key":
         return new_reference(actor_type, new_string_key(key))
     return AddressableReference(actor_type, key_from_text(key))
+
+
+def references_of(names: Collection[tuple[str, str]]) -> list[AddressableReference]:
+    """Return :func:`reference_of` of each name."""
+    count = len(names)
+    if count >= LONG_LIST:
+        types = [actor_type for actor_type, _ in names if type(actor_type) is str and actor_type]
+        keys = [key for _, key in names if type(key) is str and key != "no-key"]
+        if len(types) == len(keys) == count:
+            return new_references(count, types, new_string_keys(count, keys))
+    return [reference_of(actor_type, key) for actor_type, key in names]

@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.public import set_module
-from orbit_net._cluster.model.frozen import builder
+from orbit_net._cluster.model.frozen import builder, list_builder
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -142,6 +142,7 @@ class Delivery:
 
 
 new_delivery: Final = builder(Delivery)
+new_deliveries: Final = list_builder(Delivery)
 
 
 @set_module("orbit_net.transactions")

@@ -8,6 +8,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, TypeAlias
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.model.frozen import quick_constructor
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net.errors import ConfigurationError, NotLeader
 from orbit_net.model import NodeId
@@ -52,6 +53,7 @@ class Role(Enum):
 
 
 @set_module("orbit_net.raft")
+@quick_constructor
 @dataclass(frozen=True, slots=True)
 class Entry:
     """A Raft log entry. One without ``command`` and ``membership`` is the no-op that starts a term (§8).

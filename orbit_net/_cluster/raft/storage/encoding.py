@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import invalid_argument
+from orbit_net._cluster.model.frozen import builder
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import Entry
 from orbit_net.errors import ConfigurationError, DecodeError
@@ -16,6 +17,8 @@ from orbit_net.model import NodeId
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+
+_new_entry: Final = builder(Entry)
 
 _HEAD: Final = struct.Struct("<QQqII")
 """Entry header: index, term, timestamp, command length, membership length."""
@@ -137,5 +140,5 @@ def decode_entries(data: bytes) -> list[Entry]:
             raise DecodeError(f"Raft log entry {index} is truncated at byte {len(data)}")
         command = bytes(data[middle - commands : middle])
         membership = decode_membership(data[middle:at]) if memberships else None
-        entries.append(Entry(term, index, command, membership, timestamp))
+        entries.append(_new_entry(term, index, command, membership, timestamp, ()))
     return entries

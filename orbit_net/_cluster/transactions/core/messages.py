@@ -11,7 +11,7 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Seconds, invalid_argument, seconds, settle
-from orbit_net._cluster.model.frozen import builder
+from orbit_net._cluster.model.frozen import builder, list_builder
 from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference
@@ -308,6 +308,8 @@ TransactionMessage: TypeAlias = (
 """Any message of two-phase commit."""
 
 new_acknowledge: Final = builder(Acknowledge)
+new_acknowledges: Final = list_builder(Acknowledge)
 new_operation: Final = builder(TransactionOperation)
 new_prepare: Final = builder(Prepare)
 new_vote: Final = builder(Vote)
+new_votes: Final = list_builder(Vote)
