@@ -1,7 +1,14 @@
-"""The names of Orbit-RS's network layer in one module, for code ported from Rust.
+"""The four transports of Orbit-RS and its connection pool, in one module and under their Rust names.
 
-Most are re-exports. Only :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest` have
-no other public module. ``docs/migration/orbit-rs.md`` maps all names and explains the differences.
+- **Streaming:** ``OrbitConnectionService`` serves actor invocations, and ``ConnectionServiceStub`` sends them.
+- **Health:** ``OrbitHealthService`` reports a node's status, and ``HealthServiceStub`` checks or watches it.
+- **Transactions:** ``GrpcTransactionMessageSender`` sends the messages of two-phase commit.
+- **Raft:** ``GrpcRaftTransport`` carries the messages of ``RaftConsensus``, or of your own consensus code.
+- **Connection pool:** ``ConnectionPool`` adds timeouts, retries and a circuit breaker, as set by ``TransportConfig``.
+
+``docs/transports.md`` builds an application on them, and ``docs/migration/orbit-rs.md`` explains the differences from
+Rust. Other public modules export the same objects, except for :func:`convert_message_to_proto`, :class:`VoteRequest`
+and :class:`AppendEntriesRequest`.
 """
 
 from typing import TYPE_CHECKING

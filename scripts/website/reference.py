@@ -21,11 +21,16 @@ GROUPS = {
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
     "Transport and protocols": ("net", "proto"),
-    "Migration": ("grpcio", "grpcio.aio", "grpcio.experimental", "grpclib", "orbit_rs"),
+    "Orbit-RS": ("orbit_rs",),
+    "Migration": ("grpcio", "grpcio.aio", "grpcio.experimental", "grpclib"),
 }
 """The public modules (docs/reference/compatibility.md). tests/releases checks the same modules."""
 
 _MAIN = {
+    "orbit_rs": (
+        *("OrbitConnectionService", "OrbitHealthService", "GrpcTransactionMessageSender", "GrpcRaftTransport"),
+        "ConnectionPool",
+    ),
     "client": ("Channel", "ChannelSettings", "TlsConfig", "RetryPolicy", "ClientStream"),
     "server": ("Server", "ServerSettings", "ServerStream", "WebSettings", "current_call", "blocking", "serve_workers"),
     "sync": ("Channel", "Server"),
@@ -38,6 +43,9 @@ _MAIN = {
     "node": ("OrbitNode", "NodeConfig"),
 }
 """The names with which the reference opens."""
+
+_FACADES = {"orbit_net.orbit_rs"}
+"""Modules whose users need no other. Their pages also document what an earlier page has, instead of linking to it."""
 
 _TREES = {
     "orbit_net.grpclib": "The modules of grpclib under their own names, for code that was written for grpclib.",
@@ -128,20 +136,25 @@ def pages() -> dict[str, str]:
 def _link(module: str, name: str) -> str:
     """Return a reference to a name. Raises :class:`AttributeError` if the module lacks it."""
     getattr(import_module(f"orbit_net.{module}"), name)
+    if f"orbit_net.{module}" in _FACADES:
+        return f"`{name}`"
     return f"{{py:obj}}`~orbit_net.{module}.{name}`"
 
 
 def _pages(names: dict[str, list[str]]) -> dict[str, str]:
-    """Document each object in the first module that exports it, and link to it from the others."""
+    """Document each object in the first module that exports it, and link to it from the others, except facades."""
     seen: dict[int, str] = {}
     texts = {}
     for module, public_names in names.items():
         values = {name: getattr(import_module(module), name) for name in public_names}
-        own, others = [], []
+        own, others, repeated = [], [], set()
         for name, value in values.items():
             first = seen.setdefault(id(value), module)
             standard = getattr(value, "__name__", name)
-            if first != module:
+            if first != module and module in _FACADES:
+                own.append(name)
+                repeated.add(name)
+            elif first != module:
                 others.append(f"- `{name}`: see [`{first}`]({first.removeprefix('orbit_net.')}.md)\n")
             elif standard != name and values.get(standard) is value:
                 others.append(f"- `{name}`: an alias of {{py:obj}}`~{module}.{standard}`\n")
@@ -149,14 +162,19 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
                 own.append(name)
         texts[module] = _PAGE.format(
             module=module,
-            sections="".join(_section(module, heading, members) for heading, members in sections(module, own).items()),
+            sections="".join(
+                _section(module, heading, members, repeated) for heading, members in sections(module, own).items()
+            ),
             elsewhere=f"\n## Also exported\n\n{''.join(others)}" if others else "",
         )
     return texts
 
 
-def _section(module: str, heading: str, names: list[str]) -> str:
-    directives = "\n\n".join(_directive(module, name) for name in names)
+def _section(module: str, heading: str, names: list[str], repeated: set[str]) -> str:
+    """Return a section. The ``repeated`` names are not indexed, so that references to them have one target."""
+    directives = "\n\n".join(
+        _directive(module, name) + ("\n   :no-index:" if name in repeated else "") for name in names
+    )
     return (f"\n## {heading}\n" if heading else "") + f"\n```{{eval-rst}}\n{directives}\n```\n"
 
 

@@ -103,6 +103,18 @@ _SECTIONS = {
         "Addresses": "*Address parse_* lookup split_scheme targets_of",
         "TLS and proxies": "Credentials *_for ENVIRONMENT",
     },
+    "orbit_rs": {
+        "Streaming": "OrbitConnectionService ConnectionServiceStub current_message",
+        "Health": "OrbitHealthService HealthServiceStub ServingStatus",
+        "Transactions": "GrpcTransactionMessageSender TransactionMessageSender TransactionServiceStub NodeResolver",
+        "Raft": "GrpcRaftTransport RaftConsensus RaftConfig start_raft_server RaftTransport RaftConsensusStub",
+        "Connection pool": "ConnectionPool TransportConfig PoolStats",
+        "Raft messages": "VoteRequest VoteResponse AppendEntries*",
+        "Transaction messages": "Prepare Vote* Commit Abort Acknowledge QueryStatus Stat* Transaction*",
+        "Protobuf converters": "convert_message_to_proto *Converter",
+        "Errors": "*Error OrbitTimeout",
+        "Actors and nodes": "*",
+    },
     "grpcio": {
         _MAIN: "install wrap_channel Servicers *secure_channel Channel server Server ServicerContext",
         "Calls and errors": "Call RpcContext Future* RpcError Status* Compression *MultiCallable",
