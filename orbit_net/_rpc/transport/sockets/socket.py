@@ -6,7 +6,7 @@ import logging
 import socket as _socket
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import anyio
@@ -27,6 +27,7 @@ from orbit_net._rpc.transport.sockets.binding import (
 )
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._rpc.transport.sockets.loss import LOST, attribute_of, has_lost_socket
+from orbit_net._rpc.transport.sockets.peer_credentials import peer_credentials
 from orbit_net._rpc.transport.sockets.socket_stream import anyio_address
 from orbit_net._rpc.transport.sockets.unix_listener import listen_unix
 from orbit_net.errors import ConfigurationError, ConnectError
@@ -49,11 +50,18 @@ class Peer:
 
     ``certificate`` is its verified TLS certificate, and ``identity`` is the identity that a handler recorded after
     authenticating it (see ``ServerStream.identify_peer``). Either may be None.
+
+    On a Unix socket, ``pid``, ``uid`` and ``gid`` are the peer's process and its effective user and group when the
+    connection was made. Each is None on other connections, and where the system does not report it. They take no part
+    in comparing peers.
     """
 
     address: tuple[str, int] | str | None
     certificate: Certificate | None = None
     identity: Any = None
+    pid: int | None = field(default=None, kw_only=True, compare=False, repr=False)
+    uid: int | None = field(default=None, kw_only=True, compare=False, repr=False)
+    gid: int | None = field(default=None, kw_only=True, compare=False, repr=False)
 
     def addr(self) -> tuple[str, int] | str | None:
         """Return the host and port, a socket path, or None if the byte stream has no address."""
@@ -78,12 +86,13 @@ class Peer:
 
 
 def peer_of(stream: ByteStream) -> Peer:
-    """Return the remote address and TLS certificate of a byte stream, as a :class:`Peer`."""
+    """Return the remote address, TLS certificate and Unix credentials of a byte stream, as a :class:`Peer`."""
     address = attribute_of(stream, SocketAttribute.remote_address)
     certificate = _certificate_of(stream)
     if isinstance(address, (tuple, list)):
         return Peer((str(address[0]), int(address[1])), certificate)
-    return Peer(address or None, certificate)
+    pid, uid, gid = peer_credentials(attribute_of(stream, SocketAttribute.raw_socket))
+    return Peer(address or None, certificate, pid=pid, uid=uid, gid=gid)
 
 
 def _certificate_of(stream: ByteStream) -> Certificate | None:
