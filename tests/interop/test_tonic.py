@@ -1,4 +1,4 @@
-"""A tonic peer that acts as an Orbit-RS node: health, keepalive, actors, transactions and Raft."""
+"""A tonic peer that acts as an Orbit-RS node: health, keepalive, actors, transactions, Raft and zstd."""
 
 import itertools
 import json
@@ -9,12 +9,13 @@ import pytest
 from grpclib.const import Status
 
 from orbit_net._rpc.http2 import ServerKeepaliveSettings
-from orbit_net.client import BackoffPolicy, Channel
+from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import InvocationFailed, ProposalDropped
+from orbit_net.errors import InvocationFailed, ProposalDropped, RpcError
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
 from orbit_net.messaging import ActorNode, LinkSettings, OrbitConnectionService
 from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo
+from orbit_net.observe import MessageReceived, MessageSent, observe
 from orbit_net.proto.orbit.shared import (
     ConnectionInfoRequestProto,
     ConnectionInfoResponseProto,
@@ -173,7 +174,7 @@ class Counter:
 
 
 @asynccontextmanager
-async def our_node(*peers, settings=None):
+async def our_node(*peers, settings=None, server_settings=None):
     """Give a node that hosts counters, or has them on ``peers``; ``node.target`` is where it is reached."""
     here = NodeInfo(NodeId("n1"), "127.0.0.1", 1, NodeCapabilities(() if peers else ("Counter",)))
     infos = [here]
@@ -183,7 +184,7 @@ async def our_node(*peers, settings=None):
     node = ActorNode(here.id, StaticNodeResolver(infos, local=here.id), settings=settings)
     if not peers:
         node.register(Counter)
-    async with node, Server([node.service]) as server:
+    async with node, Server([node.service], settings=server_settings) as server:
         [node.target] = await server.listen("127.0.0.1:0")
         yield node
 
@@ -407,3 +408,46 @@ async def test_tonic_node_without_a_durable_raft_log_does_not_count_towards_the_
         assert not consensus.is_leader()
         with pytest.raises(ProposalDropped, match=str(THERE)):
             await cluster["a"].kv.put("x", 1)
+
+
+# --- zstd ----------------------------------------------------------------------------------------
+
+LONG = "again and " * 10_000
+
+
+async def test_tonic_client_and_our_server_compress_with_zstd():
+    messages = []
+    with observe(messages.append, MessageReceived, MessageSent):
+        async with our_node(server_settings=ServerSettings(compression="zstd")) as node:
+            events = await tonic("invoke", node.target, zstd="true", method="fail", arguments=f'["{LONG[:900]}"]')
+    assert LONG[:900] in events.one("answer")["body"]["description"]
+    assert [(event.size > 900, event.compressed_size < 200) for event in messages] == [(True, True)] * 2
+
+
+async def test_tonic_clients_zstd_is_unimplemented_by_default_and_limited_after_decompression():
+    async with our_node() as node:
+        status = (await tonic("invoke", node.target, zstd="true")).one("status")
+    assert status["code"] == Status.UNIMPLEMENTED.value
+    async with our_node(server_settings=ServerSettings(compression="zstd", max_receive_message=50_000)) as node:
+        status = (await tonic("invoke", node.target, zstd="true", arguments=f'["{LONG}"]')).one("status")
+    assert status["code"] == Status.RESOURCE_EXHAUSTED.value
+
+
+async def echoed(peer, **settings):
+    """Return what tonic's actor echoes of a long text."""
+    async with Channel(peer.target, settings=ChannelSettings(**settings)) as channel:
+        async with ConnectionServiceStub(channel).open_stream(timeout=HANG) as stream:
+            await stream.send_message(asking(1, json.dumps([LONG]), "echo"), end=True)
+            return json.loads((await stream.recv_message()).content.invocation_response.value)
+
+
+async def test_our_client_and_a_tonic_server_compress_with_zstd_only_if_configured():
+    messages = []
+    async with tonic_server(zstd="true") as peer:
+        with observe(messages.append, MessageReceived, MessageSent):
+            assert await echoed(peer, compression="zstd") == [LONG]
+            assert await echoed(peer) == [LONG]
+        with pytest.raises(RpcError) as caught:
+            await echoed(peer, compression="zstd", max_receive_message=50_000)
+    assert [event.compressed_size < 200 for event in messages] == [True, True, False, False]
+    assert caught.value.status is Status.RESOURCE_EXHAUSTED

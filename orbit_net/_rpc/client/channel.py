@@ -552,7 +552,7 @@ class Channel(compat.CallMaker, Openable):
             wait_for_ready: Wait instead of failing while connecting fails. None defers to the service config.
             retry: False disables the method's retry or hedging policy. A :class:`RetryPolicy` replaces it.
             watcher: Notified when the call starts and ends.
-            compression: "gzip", "deflate" or "identity". Overrides the channel's setting.
+            compression: "gzip", "deflate", "zstd" or "identity". Overrides the channel's setting.
             hash_key: With ``RingHash`` balancing, calls with the same key go to the same server.
             credentials: :class:`CallCredentials` or a ``BearerToken`` for this call.
 

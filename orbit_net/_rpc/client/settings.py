@@ -20,7 +20,7 @@ from orbit_net._base.validation import (
 )
 from orbit_net._rpc.client.backoff import BackoffPolicy
 from orbit_net._rpc.http2 import ConnectionAgeSettings, KeepaliveSettings, PeerTimeoutSettings, WireSettings
-from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
+from orbit_net._rpc.http2.compression import ENCODINGS, accepted_with, check_encodings
 from orbit_net._rpc.http2.settings import CONNECTION_WINDOW, STREAM_WINDOW, is_adaptive
 from orbit_net._rpc.transport.connection_timers import UpkeepSettings
 
@@ -71,8 +71,9 @@ class ChannelSettings:
         backoff: Delays between connection attempts.
         stream_window: HTTP/2 receive window of each stream.
         connection_window: HTTP/2 receive window of the connection.
-        compression: Default request compression, "gzip" or "deflate"; None for none.
-        accept_compression: The encodings accepted in responses.
+        compression: Default request compression, "gzip", "deflate" or "zstd"; None for none. zstd needs Python 3.14
+            or the package ``backports.zstd``.
+        accept_compression: The encodings accepted in responses. The default has zstd only with ``compression="zstd"``.
         authority: Overrides the ``:authority`` header.
         user_agent: Overrides the ``user-agent`` header.
         retry: Channel-wide limits on retries.
@@ -120,6 +121,7 @@ class ChannelSettings:
         if self.authenticate is not None and not callable(self.authenticate):
             raise invalid_argument("ChannelSettings.authenticate", self.authenticate, "an async function, or None")
         check_encodings(self.compression, self.accept_compression)
+        object.__setattr__(self, "accept_compression", accepted_with(self.compression, self.accept_compression))
         self.wire()
 
     def wire(self) -> WireSettings:

@@ -276,7 +276,7 @@ class CallOptions(TypedDict, total=False):
     metadata: MetadataLike | None
     """Request metadata. Values are text, or bytes for keys that end in ``-bin``."""
     compression: str | None
-    """Compression of request messages: "gzip", "deflate", or "identity" for none."""
+    """Compression of request messages: "gzip", "deflate", "zstd", or "identity" for none."""
     wait_for_ready: bool | None
     """Whether to wait instead of failing while connecting fails. None defers to the service config."""
     retry: bool | RetryPolicy

@@ -1,17 +1,18 @@
-"""Per-message compression: gzip (RFC 1952) and deflate (the zlib format, RFC 1950).
+"""Per-message compression: gzip (RFC 1952), deflate (the zlib format, RFC 1950) and zstd (RFC 8878).
 
-Source: gRPC's compression.md and PROTOCOL-HTTP2 "Message-Encoding". These are the algorithms that other gRPC
-implementations support.
+Source: gRPC's compression.md and PROTOCOL-HTTP2 "Message-Encoding". zstd is neither announced nor accepted unless it is
+configured, so what an endpoint accepts never depends on the packages that happen to be installed.
 """
 
 from __future__ import annotations
 
 import zlib
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.const import Status
 
+from orbit_net._rpc.http2 import zstd
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net.errors import ConfigurationError
 
@@ -25,7 +26,14 @@ IDENTITY: Final = "identity"
 _WINDOW_BITS: Final = {"gzip": 16 + zlib.MAX_WBITS, "deflate": zlib.MAX_WBITS}
 
 ENCODINGS: Final = tuple(_WINDOW_BITS)
-"""The supported values of ``grpc-encoding``."""
+"""The values of ``grpc-encoding`` that every Python supports, and that are accepted by default."""
+
+ZSTD: Final = "zstd"
+
+KNOWN_ENCODINGS: Final = (*ENCODINGS, ZSTD)
+"""The values of ``grpc-encoding`` that a program can configure."""
+
+_KNOWN: Final = "'gzip', 'deflate' and 'zstd' are known"
 
 _LEVEL: Final = 6
 """zlib's own default. Level 1 takes 40 % of its time for 16 % more bytes of JSON, level 9 four times for 1 % less."""
@@ -50,7 +58,7 @@ def compress(message: bytes, encoding: str) -> bytes:
     """
     if len(message) < _SMALLEST:
         return message
-    compressed = zlib.compress(message, _LEVEL, _WINDOW_BITS[encoding])
+    compressed = zstd.compress(message) if encoding == ZSTD else zlib.compress(message, _LEVEL, _WINDOW_BITS[encoding])
     if len(compressed) >= len(message):
         return message
     marked = CompressedMessage(compressed)
@@ -60,6 +68,8 @@ def compress(message: bytes, encoding: str) -> bytes:
 
 def stored(message: bytes, encoding: str) -> bytes:
     """Return ``message`` in the format of ``encoding``, but not compressed."""
+    if encoding == ZSTD:
+        return zstd.stored(message)
     return zlib.compress(message, 0, _WINDOW_BITS[encoding])
 
 
@@ -76,7 +86,7 @@ def decompress_if_small(
 ) -> bytes | Inflater:
     """Return the decompressed bytes if neither they nor ``message`` exceed ``small``, and else a new inflater."""
     inflater = Inflater(message, encoding, accepted, limit)
-    if len(message) <= small and (encoding != "gzip" or inflater.expected_size <= small):
+    if len(message) <= small and min(limit, inflater.declared_size or 0) <= small:
         while inflater.size <= small:
             if inflater.advance(steps=1) and inflater.size <= small:
                 return inflater.take()
@@ -98,47 +108,60 @@ class Inflater:
 
     Raises:
         MessageError: RESOURCE_EXHAUSTED above the limit. INTERNAL for an encoding that is not accepted, or for data
-            that is invalid, truncated or followed by more bytes (such as a second gzip member).
+            that is invalid, truncated or followed by more bytes (such as a second gzip member or zstd frame).
     """
 
     def __init__(self, message: bytes, encoding: str | None, accepted: Collection[str], limit: int) -> None:
-        if encoding not in _WINDOW_BITS or encoding not in accepted:
+        if encoding not in KNOWN_ENCODINGS or encoding not in accepted:
             shown = "a grpc-encoding" if encoding is None else f"the grpc-encoding {encoding[:64]!r}"
             raise MessageError(Status.INTERNAL, f"cannot decompress a message: it uses {shown} that is not accepted")
         self.size = 0
         self._message = message
         self._encoding = encoding
         self._limit = limit
-        self._zlib: zlib._Decompress | None = None
+        self._stream: Any = None
         self._taken = 0
         self._has_more_output = False
         self._pieces: list[bytes] = []
 
     @property
-    def expected_size(self) -> int:
-        """The decompressed size that gzip's trailer claims, or else the largest that is possible."""
+    def declared_size(self) -> int | None:
+        """The decompressed size that gzip's trailer or zstd's header claims, or None."""
         if self._encoding == "gzip":
-            return min(self._limit, max(len(self._message), int.from_bytes(self._message[-4:], "little")))
-        return min(self._limit, len(self._message) * _BEST_RATIO)
+            return int.from_bytes(self._message[-4:], "little")
+        return zstd.declared_size(self._message) if self._encoding == ZSTD else None
+
+    @property
+    def expected_size(self) -> int:
+        """The declared size, or else the largest that is possible."""
+        if (declared := self.declared_size) is not None:
+            return min(self._limit, max(len(self._message), declared))
+        ratio = zstd.BEST_RATIO if self._encoding == ZSTD else _BEST_RATIO
+        return min(self._limit, len(self._message) * ratio)
 
     def advance(self, steps: int = _STEPS) -> bool:
         """Decompress a part, and return whether the message is complete."""
-        if self._zlib is None:
-            self._zlib = zlib.decompressobj(_WINDOW_BITS[self._encoding])
-        stream = self._zlib
+        if self._stream is None:
+            self._stream = self._new_stream()
+        stream = self._stream
         for _ in range(steps):
             if not stream.eof:
                 self._step(stream)
         if stream.eof and (stream.unused_data or self._taken < len(self._message)):
             raise self._invalid("is followed by other bytes")
-        return stream.eof
+        return bool(stream.eof)
 
     def take(self) -> bytes:
         """Return the complete message."""
         return b"".join(self._pieces)
 
-    def _step(self, stream: zlib._Decompress) -> None:
-        data = stream.unconsumed_tail
+    def _new_stream(self) -> Any:
+        if self._encoding == ZSTD:
+            return zstd.decompressor(self._limit)
+        return zlib.decompressobj(_WINDOW_BITS[self._encoding])
+
+    def _step(self, stream: Any) -> None:
+        data = b"" if self._encoding == ZSTD else stream.unconsumed_tail  # zstd keeps what it has not consumed
         if not (data or self._has_more_output):
             data = self._message[self._taken : self._taken + _PIECE]
             self._taken += len(data)
@@ -150,6 +173,8 @@ class Inflater:
             # zlib's own message has only an error number.
             text = f"a compressed message is not in the {self._encoding} format"
             raise MessageError(Status.INTERNAL, text) from None
+        except zstd.errors() as error:
+            raise self._invalid(f"cannot be read: {error}") from None
         self.size += len(piece)
         if self.size > self._limit:
             text = f"a message is larger than the limit of {self._limit} bytes after decompression"
@@ -168,17 +193,33 @@ def accept_header(accepted: Collection[str]) -> bytes:
 
 @lru_cache(maxsize=32)  # each peer sends the same one with every call
 def accepted_by(header: bytes | None) -> frozenset[str]:
-    """Return the :data:`ENCODINGS` that a peer's ``grpc-accept-encoding`` lists; none without that header."""
+    """Return the known encodings that a peer's ``grpc-accept-encoding`` lists; none without that header."""
     if header is None:
         return frozenset()
-    return frozenset(name for name in map(str.strip, header.decode("latin-1").split(",")) if name in _WINDOW_BITS)
+    return frozenset(map(str.strip, header.decode("latin-1").split(","))).intersection(KNOWN_ENCODINGS)
+
+
+def encoding_problem(name: object) -> str | None:
+    """Return why messages cannot be compressed with the encoding ``name`` here, or None if they can."""
+    if name not in KNOWN_ENCODINGS:
+        return _KNOWN
+    return zstd.MISSING if name == ZSTD and zstd.library() is None else None
+
+
+def accepted_with(compression: str | None, accepted: Collection[str]) -> Collection[str]:
+    """Return ``accept_compression``, with zstd if that is sent and the setting has its default.
+
+    Some peers, such as grpc-go, respond in the encoding of the request, whatever the client has announced.
+    """
+    return KNOWN_ENCODINGS if compression == ZSTD and accepted is ENCODINGS else accepted
 
 
 def check_encodings(compression: str | None, accepted: Collection[str]) -> None:
     """Check the compression settings of a channel or a server; raises :class:`ConfigurationError`."""
-    known = f"{' and '.join(map(repr, ENCODINGS))} are known"
-    if compression is not None and compression not in _WINDOW_BITS:
-        raise ConfigurationError(f"compression is {compression!r}; {known}, and None disables compression")
-    unknown = [accepted] if isinstance(accepted, str) else [name for name in accepted if name not in _WINDOW_BITS]
-    if unknown or len(set(accepted)) < len(accepted):
-        raise ConfigurationError(f"accept_compression is {accepted!r}; it must be a collection of names, {known}")
+    if compression is not None and (problem := encoding_problem(compression)):
+        raise ConfigurationError(f"compression is {compression!r}; {problem}, and None disables compression")
+    is_unknown = isinstance(accepted, str) or any(name not in KNOWN_ENCODINGS for name in accepted)
+    if is_unknown or len(set(accepted)) < len(accepted):
+        raise ConfigurationError(f"accept_compression is {accepted!r}; it must be a collection of names, {_KNOWN}")
+    if ZSTD in accepted and (problem := encoding_problem(ZSTD)):
+        raise ConfigurationError(f"accept_compression is {accepted!r}; {problem}")

@@ -23,7 +23,7 @@ from orbit_net._rpc.http2 import (
     ServerKeepaliveSettings,
     WireSettings,
 )
-from orbit_net._rpc.http2.compression import ENCODINGS, check_encodings
+from orbit_net._rpc.http2.compression import ENCODINGS, accepted_with, check_encodings
 from orbit_net._rpc.http2.keepalive import LEAST_TIME, LEAST_TIME_OF_PINGS
 from orbit_net._rpc.http2.settings import CONNECTION_WINDOW, STREAM_WINDOW, is_adaptive
 from orbit_net._rpc.overload.shedding import SHED_STATUSES
@@ -77,9 +77,11 @@ class ServerSettings:
         max_header_list: The largest request header list.
         stream_window: The flow-control window of each stream.
         connection_window: The flow-control window of each connection.
-        compression: "gzip" or "deflate" for responses, if the client accepts it and the call sets none. Off by default,
-            because CPU is scarcer than bandwidth inside a cluster.
-        accept_compression: The encodings allowed for requests. Others fail with UNIMPLEMENTED.
+        compression: "gzip", "deflate" or "zstd" for responses, if the client accepts it and the call sets none. Off by
+            default, because CPU is scarcer than bandwidth inside a cluster. zstd needs Python 3.14 or the package
+            ``backports.zstd``.
+        accept_compression: The encodings allowed for requests. Others fail with UNIMPLEMENTED. The default has zstd
+            only with ``compression="zstd"``.
         flood: Limits against HTTP/2 flood attacks.
         connections: Limits on concurrent connections.
         backlog: The length of the accept queue.
@@ -148,6 +150,7 @@ class ServerSettings:
             allowed = "Status.RESOURCE_EXHAUSTED or Status.UNAVAILABLE"
             raise invalid_argument("ServerSettings.overload_status", self.overload_status, allowed)
         check_encodings(self.compression, self.accept_compression)
+        object.__setattr__(self, "accept_compression", accepted_with(self.compression, self.accept_compression))
         self.wire()
 
     @classmethod

@@ -115,7 +115,7 @@ async def test_call_compression_overrides_stub_which_overrides_channel(chosen):
 async def test_an_unknown_compression_is_refused_before_anything_is_sent():
     """By a call, a channel, a server, and a handler."""
     async with in_memory() as (_, channel, stub):
-        with pytest.raises(LocalProtocolError, match="'gzip', 'deflate', 'identity'"):
+        with pytest.raises(LocalProtocolError, match="'br': 'gzip', 'deflate' and 'zstd'"):
             await stub.unary(b"", compression="br")
         assert not connections_of(channel)
     for settings in (ChannelSettings, ServerSettings):
@@ -181,7 +181,7 @@ async def test_set_compression_overrides_server_default_until_headers_are_sent()
             await call.send_request(end=True)
             assert await call.recv_message() is None
     assert seen == ["deflate", "gzip", None, "gzip"]
-    assert "'gzip' or 'deflate'" in errors[0]
+    assert "'gzip', 'deflate' and 'zstd'" in errors[0]
     assert errors[1:] == ["late"]
 
 

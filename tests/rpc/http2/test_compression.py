@@ -204,7 +204,7 @@ def test_accept_encoding_lists_identity_first_and_ignores_unknown_names():
 @pytest.mark.parametrize(
     ("compression", "accepted", "text"),
     [
-        ("zip", ENCODINGS, "compression is 'zip'; 'gzip' and 'deflate' are known"),
+        ("zip", ENCODINGS, "compression is 'zip'; 'gzip', 'deflate' and 'zstd' are known"),
         ("identity", ENCODINGS, "None disables compression"),
         (None, ("gzip", "br"), "accept_compression is"),
         (None, "gzip", "collection of names"),

@@ -103,7 +103,7 @@ def test_unknown_or_disabled_request_encoding_is_unimplemented():
 def test_reply_encoding_is_the_servers_default_only_if_accepted():
     squeezing = ServerSettings(compression="gzip")
     accept = b"grpc-accept-encoding"
-    head = read((accept, b"identity, deflate,gzip ,zstd"), settings=squeezing)
+    head = read((accept, b"identity, deflate,gzip ,br"), settings=squeezing)
     assert (head.accepts, head.compression) == ({"gzip", "deflate"}, "gzip")
     head = read((accept, b"deflate"), settings=squeezing)
     assert (head.accepts, head.compression) == ({"deflate"}, None)

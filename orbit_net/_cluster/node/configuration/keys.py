@@ -96,7 +96,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "max_receive_message": (Bytes(), "maximum size of a request; default: `transport.max_message_size`"),
         "max_request_memory": (Bytes(), "memory for all requests together; default: a quarter of the process's limit"),
         "max_header_list": (Bytes(1_024), "maximum size of a request's headers"),
-        "compression": (Choice(("gzip", "deflate")), "compression of responses; default: none"),
+        "compression": (Choice(("gzip", "deflate", "zstd")), "compression of responses; default: none"),
         "backlog": (Count(), "length of the listening socket's accept queue"),
         "hide_methods": (Flag(), "run interceptors for calls to unknown methods too"),
         "cancellation": (Choice(("once", "anyio")), "on asyncio, cancel a handler once, or at every await as anyio"),

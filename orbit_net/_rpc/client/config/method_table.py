@@ -13,7 +13,7 @@ from orbit_net import __version__
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.http2 import HeaderTemplate
-from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header
+from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header, encoding_problem
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
@@ -113,9 +113,8 @@ class MethodTable:
         encoding = (
             self._settings.compression if compression is None else None if compression == IDENTITY else compression
         )
-        if encoding is not None and encoding not in ENCODINGS:
-            known = ", ".join(map(repr, (*ENCODINGS, IDENTITY)))
-            raise LocalProtocolError(f"the compression {compression!r} is not known; use one of {known}")
+        if encoding is not None and encoding not in ENCODINGS and (problem := encoding_problem(encoding)):
+            raise LocalProtocolError(f"cannot use the compression {compression!r}: {problem}, and 'identity' is none")
         key = self._key(path, encoding, cardinality)
         return self.known.get(key) or self._make(key, path, encoding, cardinality)
 

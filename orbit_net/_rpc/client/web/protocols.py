@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.client.web.stream import WebClientStream, headers_too_large
-from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate
-from orbit_net._rpc.http2.compression import accept_header, decompress, stored
+from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate, zstd
+from orbit_net._rpc.http2.compression import ZSTD, accept_header, decompress, stored
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, encode_binary, encode_message
@@ -92,7 +92,8 @@ class Adapter(WebClientStream):
         status = Status.INTERNAL if other_codec else status_from_http(http_status)
         if is_grpc(kind):
             return MessageError(status, f"{text}: the server may have only native gRPC")
-        return MessageError(status, text + describe_page(*_inflated(head, bytes(self._body))))
+        accepts_zstd = ZSTD in self._template.settings.accept_compression
+        return MessageError(status, text + describe_page(*_inflated(head, bytes(self._body), accepts_zstd)))
 
     def _explained(self, error: MessageError) -> MessageError:
         configured = self._template.settings.max_receive_message
@@ -105,12 +106,17 @@ class Adapter(WebClientStream):
         return decompress(data, self._initial.encoding, settings.accept_compression, limit)
 
 
-def _inflated(head: HeaderBlock, body: bytes) -> tuple[HeaderBlock, bytes]:
-    """Return the start of a page without its content-encoding, if that is gzip or deflate."""
-    if head.get(b"content-encoding"):
-        with suppress(zlib.error):
-            body = zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(body, ENOUGH)
-            head = HeaderBlock([*head.pseudo.items(), *metadata_fields(head.fields)], 0)
+def _inflated(head: HeaderBlock, body: bytes, accepts_zstd: bool) -> tuple[HeaderBlock, bytes]:
+    """Return the start of a page without its content-encoding, if that is gzip, deflate or an accepted zstd."""
+    if not (encoding := head.get(b"content-encoding")):
+        return head, body
+    if accepts_zstd and encoding == b"zstd":
+        stream, errors = zstd.decompressor(ENOUGH), zstd.errors()
+    else:
+        stream, errors = zlib.decompressobj(zlib.MAX_WBITS | 32), (zlib.error,)
+    with suppress(*errors):
+        body = stream.decompress(body, ENOUGH)
+        head = HeaderBlock([*head.pseudo.items(), *metadata_fields(head.fields)], 0)
     return head, body
 
 

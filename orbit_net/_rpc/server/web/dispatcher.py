@@ -12,7 +12,7 @@ from grpclib.const import Cardinality
 
 from orbit_net._rpc.codec.codec import default_codec, has_default_limit
 from orbit_net._rpc.codec.json.codec import WebJsonCodec, dump_json, has_json
-from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY
+from orbit_net._rpc.http2.compression import IDENTITY, KNOWN_ENCODINGS
 from orbit_net._rpc.http2.metadata import check_binary
 from orbit_net._rpc.http2.non_grpc_body import is_grpc, media_type
 from orbit_net._rpc.server.call import ServerStream, reject
@@ -153,7 +153,7 @@ class Dispatcher:
     def format(self, adapter: type[WebStream], content_type: bytes, codec: AnyCodec) -> Format:
         """Return the format in which ``adapter`` sends messages of ``codec``. Create each only once."""
         accepted, vary = self._limits.accept_compression, self._cors.vary
-        headers = {name: adapter.template(content_type, accepted, name, vary) for name in (None, *ENCODINGS)}
+        headers = {name: adapter.template(content_type, accepted, name, vary) for name in (None, *KNOWN_ENCODINGS)}
         malformed = Status.INVALID_ARGUMENT if issubclass(adapter, ConnectUnary) else Status.INTERNAL
         context = replace(self._context, codec=codec, headers=headers, malformed=malformed, is_json=codec is self.json)
         return Format(adapter, content_type.decode(), context)

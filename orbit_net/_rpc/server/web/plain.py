@@ -15,7 +15,7 @@ import anyio
 from h2.errors import ErrorCodes
 
 from orbit_net._rpc.codec.json.codec import dump_json
-from orbit_net._rpc.http2.compression import ENCODINGS
+from orbit_net._rpc.http2.compression import KNOWN_ENCODINGS
 from orbit_net._rpc.http2.deframer import CompressedMessage, MessageError
 from orbit_net._rpc.server.response import OK_TRAILERS
 from orbit_net._rpc.server.web.error_details import retry_after
@@ -73,7 +73,7 @@ class ConnectUnary(Connect):
         # RFC 9110 §12.5.3
         listed = (each.decode("latin-1").lower().partition(";") for each in request.elements(cls.accept_header))
         wanted = {name.strip().removeprefix("x-"): not _ZERO_WEIGHT.fullmatch(weight) for name, _, weight in listed}
-        return frozenset(name for name in ENCODINGS if wanted.get(name, wanted.get("*")))
+        return frozenset(name for name in KNOWN_ENCODINGS if wanted.get(name, wanted.get("*")))
 
     async def _wait(self) -> None:
         stall = self.exchange.site.stall

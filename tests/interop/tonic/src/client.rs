@@ -28,7 +28,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, codec::CompressionEncoding::Zstd, transport::Channel};
 
 type Done = Result<(), Box<dyn Error>>;
 
@@ -67,10 +67,13 @@ async fn invoke(channel: Channel, options: &mut Options) -> Done {
     let arguments = options.text("arguments", r#"[{"value": 5, "type_name": "dynamic"}]"#);
     let count = options.get("count", 1)?;
     let patience = options.seconds("patience", 30.0)?;
+    let mut client = ConnectionServiceClient::new(channel);
+    if options.get("zstd", false)? {
+        client = client.accept_compressed(Zstd).send_compressed(Zstd);
+    }
     options.done()?;
 
     let (questions, asked) = mpsc::unbounded_channel();
-    let mut client = ConnectionServiceClient::new(channel);
     let opening = client.open_stream(UnboundedReceiverStream::new(asked));
     let Ok(opened) = timeout(patience, opening).await else {
         say("timeout", json!({"waiting_for": "headers"}));

@@ -34,13 +34,17 @@ use tokio_stream::{
     Once,
     wrappers::{TcpListenerStream, UnboundedReceiverStream},
 };
-use tonic::{Request, Response, Status, Streaming, transport::Server};
+use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding::Zstd, transport::Server};
 
 pub async fn run(options: &mut Options) -> Result<(), Box<dyn Error>> {
     let old = options.text("version", "new") == "old";
     let name = options.text("node", "default:orbit-rs");
     let ping = options.seconds("interval", 30.0)?;
     let patience = options.seconds("timeout", 10.0)?;
+    let mut connection = ConnectionServiceServer::new(Connection { old });
+    if options.get("zstd", false)? {
+        connection = connection.accept_compressed(Zstd).send_compressed(Zstd);
+    }
     options.done()?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     say("listening", json!({"port": listener.local_addr()?.port()}));
@@ -48,7 +52,7 @@ pub async fn run(options: &mut Options) -> Result<(), Box<dyn Error>> {
         .http2_keepalive_interval(Some(ping))
         .http2_keepalive_timeout(Some(patience))
         .tcp_keepalive(Some(Duration::from_secs(10)))
-        .add_service(ConnectionServiceServer::new(Connection { old }))
+        .add_service(connection)
         .add_service(HealthServiceServer::new(Health))
         .add_service(TransactionServiceServer::new(Transactions { started: Instant::now() }))
         .add_service(RaftConsensusServer::new(Raft::new(&name)))
