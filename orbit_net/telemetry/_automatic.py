@@ -9,7 +9,6 @@ to compute error rates and to group operations.
 from __future__ import annotations
 
 import traceback
-from functools import lru_cache
 from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 from opentelemetry.context import get_value
@@ -17,10 +16,9 @@ from opentelemetry.propagate import get_global_textmap
 
 from orbit_net._base.fork import fork_safe_lock, notice_fork
 from orbit_net._base.log.escape import shortened
-from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
-from orbit_net.errors import ConfigurationError
 from orbit_net.status import Status
-from orbit_net.telemetry.traces import TracedCall, Traces, explicit, rpc_attributes, span_name
+from orbit_net.telemetry._conventions import OTHER_METHOD, Attributes, Conventions, is_error, server_attributes
+from orbit_net.telemetry.traces import TracedCall, Traces, explicit, span_name
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
@@ -28,34 +26,17 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.call_record import CallRecord
     from orbit_net._rpc.server.call_stats import ServerReport
 
-_SERVER_ERRORS: Final = frozenset(
-    {
-        Status.UNKNOWN,
-        Status.DEADLINE_EXCEEDED,
-        Status.UNIMPLEMENTED,
-        Status.INTERNAL,
-        Status.UNAVAILABLE,
-        Status.DATA_LOSS,
-    }
-)
-"""The statuses that are errors of a server's span. The others are the client's mistakes, or its choice."""
-_OTHER: Final = "_OTHER"
-"""The name of any method that the server does not have. Clients choose those paths, so their number has no limit."""
 _LONGEST_AUTHORITY: Final = 260
 """Bytes of the longest host name with a port."""
+_LONGEST_METHOD: Final = 256
+"""Characters that a span keeps of an unknown method's path, which the client has chosen."""
 
 
-@lru_cache(maxsize=256)
-def _server_attributes(target: str) -> dict[str, str | int]:
-    """Return ``server.address`` and ``server.port``, or nothing if the target is no single address."""
-    try:
-        address = parse_target(target)
-    except ConfigurationError:
-        return {}
-    if isinstance(address, TcpAddress):
-        has_port = target.endswith(f":{address.port}")
-        return {"server.address": address.host} | ({"server.port": address.port} if has_port else {})
-    return {"server.address": address.path}
+def _name_of(call: CallRecord, conventions: Conventions, *, is_known: bool) -> str:
+    """Return the name of a call's span."""
+    if conventions.stable:
+        return call.method.removeprefix("/") if is_known else "grpc"
+    return span_name(call) if is_known else f"Recv.{OTHER_METHOD}"
 
 
 def _authority_of(call: CallRecord) -> str:
@@ -75,14 +56,23 @@ class _ConventionalCall(TracedCall):
         attributes = {"exception.type": name, "exception.message": shortened(str(summary))}
         self._span.add_event("exception", attributes | {"exception.stacktrace": "".join(lines)})
 
+    def _is_error(self, call: CallRecord) -> bool:
+        return is_error(call.status, call.side)
+
     def _end_span(self, call: CallRecord) -> None:
-        if call.side == "server" and call.status is Status.OK and not call.registered:  # a router knows the method
-            self._span.update_name(f"Recv.{span_name(call)}")
-            self._span.set_attributes(rpc_attributes(call))
-        if call.side == "client" or call.status is Status.OK or call.status in _SERVER_ERRORS:
+        if call.side == "server" and not call.registered:
+            self._record_unregistered(call)
+        if call.status is Status.OK or self._is_error(call):
             super()._end_span(call)
         else:
             self._span.end()
+
+    def _record_unregistered(self, call: CallRecord) -> None:
+        if call.status is Status.OK:  # a router knows the method
+            self._span.update_name(_name_of(call, self._conventions, is_known=True))
+            self._span.set_attributes(self._conventions.of_method(call.method))
+        elif self._conventions.stable:
+            self._span.set_attribute("rpc.method_original", call.method.removeprefix("/")[:_LONGEST_METHOD])
 
 
 class _ConventionalTraces(Traces):
@@ -97,13 +87,11 @@ class _ConventionalTraces(Traces):
         self.fields.use(get_global_textmap())  # the program may set it after the instrumentor has started
         super()._begin(call)
 
-    def _describe(self, call: CallRecord) -> tuple[str, dict[str, str | int]]:
-        if call.side == "client":
-            return span_name(call), rpc_attributes(call) | _server_attributes(call.target)
-        server = _server_attributes(_authority_of(call))
-        if call.registered:
-            return span_name(call), rpc_attributes(call) | server
-        return _OTHER, {"rpc.system": "grpc", "rpc.method": _OTHER, **server}
+    def _describe(self, call: CallRecord) -> tuple[str, Attributes]:
+        is_known = call.side == "client" or call.registered
+        method = self._conventions.of_method(call.method if is_known else None)
+        server = server_attributes(call.target if call.side == "client" else _authority_of(call))
+        return _name_of(call, self._conventions, is_known=is_known), method | server
 
 
 class _Automatic:

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Self
+from functools import partial
+from typing import TYPE_CHECKING, Final, Self
 
 import orbit_net
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
+from orbit_net.telemetry._conventions import (
+    OTHER_METHOD,
+    Conventions,
+    is_error,
+    server_attributes,
+    stable_method,
+    stable_status,
+)
 from orbit_net.telemetry.call_metrics import ATTEMPT, ATTEMPTS, CALL, CALLS, SERVICE
 from orbit_net.telemetry.call_names import CallNames
-from orbit_net.telemetry.registry import Cells
+from orbit_net.telemetry.instruments import histogram
+from orbit_net.telemetry.registry import OTHER, Cells
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -24,6 +34,11 @@ if TYPE_CHECKING:
     from orbit_net.telemetry.registry import Labels
 
 __all__ = ["Measurements"]
+
+_BOUNDS: Final = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
+"""The buckets that OpenTelemetry's conventions advise for the duration of a call."""
+_STABLE_CLIENT: Final = histogram("rpc.client.call.duration", "s", (), "Duration of an outgoing call", _BOUNDS)
+_STABLE_SERVER: Final = histogram("rpc.server.call.duration", "s", (), "Duration of an incoming call", _BOUNDS)
 
 
 class _Recorder(CallObserver):
@@ -66,6 +81,21 @@ class _Made(_Recorder):
         self._calls.record(call.seconds, {**self.attributes, "grpc.status": call.status.name})
 
 
+class _StableDuration(CallObserver):
+    """Records the calls of one method, and on a client of one target, as OpenTelemetry's stable conventions say."""
+
+    def __init__(self, durations: Histogram, labels: Labels) -> None:
+        method, *targets = labels
+        self._durations = durations
+        self._attributes = stable_method(OTHER_METHOD if method == OTHER else method)
+        if targets and targets[0] != OTHER:
+            self._attributes |= server_attributes(targets[0])
+
+    def ended(self, call: CallRecord) -> None:
+        outcome = stable_status(call.status, is_error=is_error(call.status, call.side))
+        self._durations.record(call.seconds, self._attributes | outcome)
+
+
 @set_module("orbit_net.telemetry.opentelemetry")
 class Measurements:
     """Records the standard gRPC call and attempt metrics (gRFC A66) with an OpenTelemetry ``meter_provider``.
@@ -73,6 +103,9 @@ class Measurements:
     ``max_series``, ``targets`` and ``methods`` limit label cardinality as in :class:`~orbit_net.telemetry.Metrics`.
     Each call makes several SDK calls, so this costs more than :mod:`orbit_net.telemetry.prometheus`, which also has
     more metrics.
+
+    With ``rpc`` or ``rpc/dup`` in ``OTEL_SEMCONV_STABILITY_OPT_IN``, it also records OpenTelemetry's
+    ``rpc.client.call.duration`` and ``rpc.server.call.duration``.
     """
 
     def __init__(
@@ -95,6 +128,11 @@ class Measurements:
         self._served = Cells(
             lambda labels: _Served(calls, service, _attributes(CALLS, labels)), max_series, self._names.fold
         )
+        self._stable: dict[str, Cells[_StableDuration]] = {}
+        if Conventions.from_environment().stable:
+            for side, instrument in (("client", _STABLE_CLIENT), ("server", _STABLE_SERVER)):
+                make = partial(_StableDuration, _histogram(meter, instrument))
+                self._stable[side] = Cells(make, max_series, self._names.fold)
         self._observation: CallObservation | None = None
 
     def open(self) -> Self:
@@ -117,11 +155,15 @@ class Measurements:
 
     def _begin(self, call: CallRecord) -> None:
         if call.side == "client":
-            call.observers.append(self._made[call.method, call.target])
+            key: Labels = (call.method, call.target)
+            call.observers.append(self._made[key])
         else:
-            served = self._served[(call.method,) if call.registered else self._names.unknown(call.method)]
+            key = (call.method,) if call.registered else self._names.unknown(call.method)
+            served = self._served[key]
             call.observers.append(served)
             served.record_start()
+        if self._stable:
+            call.observers.append(self._stable[call.side][key])
 
 
 def _attributes(instrument: Instrument, labels: Labels) -> dict[str, str]:

@@ -13,6 +13,7 @@ from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
 from orbit_net.status import Status
+from orbit_net.telemetry._conventions import Attributes, Conventions, server_attributes
 from orbit_net.telemetry.invocation_traces import InvocationTraces
 from orbit_net.telemetry.raft_traces import RaftTraces
 from orbit_net.telemetry.status_text import span_description
@@ -48,10 +49,11 @@ _SHARED: Final = frozenset(
 class TracedCall(CallObserver):
     """A call that is being recorded: its span, and those of its attempts. At a server the call is its only attempt."""
 
-    __slots__ = ("_attempts", "_context", "_delayed", "_name", "_span", "_traces")
+    __slots__ = ("_attempts", "_context", "_conventions", "_delayed", "_name", "_span", "_traces")
 
     def __init__(self, traces: Traces, span: Span, context: Context, name: str, side: Side) -> None:
         self._traces = traces
+        self._conventions = traces._conventions  # noqa: SLF001 - not part of the public class
         self._span = span
         self._context = context
         self._name = name
@@ -97,12 +99,15 @@ class TracedCall(CallObserver):
 
     def ended(self, call: CallRecord) -> None:
         if self in self._traces.open_calls:
-            self._span.set_attribute("rpc.grpc.status_code", call.status.value)
+            self._span.set_attributes(self._conventions.of_status(call.status, is_error=self._is_error(call)))
         if call.last is not None:
             self.attempt_ended(call.last)
         if self in self._traces.open_calls:
             self._traces.open_calls.remove(self)
             self._end_span(call)
+
+    def _is_error(self, call: CallRecord) -> bool:
+        return call.status is not Status.OK
 
     def _end_span(self, call: CallRecord) -> None:
         _end(self._span, call.status, call.message)
@@ -120,7 +125,8 @@ class Traces:
 
     A client call has the span ``Sent.package.Service.Method``, with an ``Attempt.…`` child per attempt. On the server,
     ``Recv.…`` is a child of the attempt and the handler's current span. Messages are span events. ``propagator``
-    carries the context in headers. Both arguments default to OpenTelemetry's global ones.
+    carries the context in headers. Both arguments default to OpenTelemetry's global ones. With ``rpc`` or
+    ``rpc/dup`` in ``OTEL_SEMCONV_STABILITY_OPT_IN``, the attributes have OpenTelemetry's stable names.
 
     An actor invocation has ``Invoke.Type.method`` at the caller and the child ``Run.…`` at the actor. Transactions and
     Raft proposals have the spans ``Transaction`` and ``Propose``.
@@ -142,6 +148,7 @@ class Traces:
         self.tracer = get_tracer("orbit_net", orbit_net.__version__, tracer_provider)
         self.fields = TraceFields(get_global_textmap() if propagator is None else propagator)
         self.open_calls: set[TracedCall] = set()
+        self._conventions = Conventions.from_environment()
         self._others = [kind(self.tracer, self.fields) for kind in (InvocationTraces, TransactionTraces, RaftTraces)]
         self._observations: list[Observation | CallObservation] = []
 
@@ -189,18 +196,18 @@ class Traces:
             if decision is not None:
                 call.added = [*call.added, *decision] if call.added else decision
                 return
-            span, name = self._start("Sent", call, parent, SpanKind.CLIENT)
+            span = self._start(call, parent, SpanKind.CLIENT)
             if span.is_recording():
-                self._record(call, span, set_span_in_context(span, parent), name)
+                self._record(call, span, set_span_in_context(span, parent))
             else:
                 call.added = [*call.added, *self.fields.write_span(span, parent)]
             return
         context = self.fields.read(call.fields)
         if type(context) is not Untraced and not declined(context):
-            span, name = self._start("Recv", call, context, SpanKind.SERVER)
+            span = self._start(call, context, SpanKind.SERVER)
             context = set_span_in_context(span, context)
             if span.is_recording():
-                self._record(call, span, context, name)
+                self._record(call, span, context)
         # It stays current for as long as there is the context of the handler, which is its own.
         attach(context)
 
@@ -210,17 +217,20 @@ class Traces:
         if fields:
             call.added = [*call.added, *fields] if call.added else fields
 
-    def _start(self, prefix: str, call: CallRecord, parent: Context, kind: SpanKind) -> tuple[Span, str]:
+    def _start(self, call: CallRecord, parent: Context, kind: SpanKind) -> Span:
         name, attributes = self._describe(call)
         # The attributes are set at the start, so that a sampler sees them.
-        return self.tracer.start_span(f"{prefix}.{name}", parent, kind, attributes), name
+        return self.tracer.start_span(name, parent, kind, attributes)
 
-    def _describe(self, call: CallRecord) -> tuple[str, dict[str, str | int]]:
-        """Return the name of a call's spans without their prefix, and the attributes."""
-        return span_name(call), rpc_attributes(call)
+    def _describe(self, call: CallRecord) -> tuple[str, Attributes]:
+        """Return the name of a call's span, and its attributes."""
+        attributes = self._conventions.of_method(call.method)
+        if self._conventions.stable and call.side == "client":
+            attributes |= server_attributes(call.target)
+        return span_name(call), attributes
 
-    def _record(self, call: CallRecord, span: Span, context: Context, name: str) -> None:
-        traced = self._traced(self, span, context, name, call.side)
+    def _record(self, call: CallRecord, span: Span, context: Context) -> None:
+        traced = self._traced(self, span, context, _dotted(call), call.side)
         self.open_calls.add(traced)
         call.observers.append(traced)
         call.tells = True
@@ -243,14 +253,12 @@ explicit: Final = _Explicit()
 
 
 def span_name(call: CallRecord) -> str:
-    """Return the name of a call's spans without their prefix."""
+    """Return the name that gRFC A72 gives the span of a call."""
+    return f"{'Sent' if call.side == 'client' else 'Recv'}.{_dotted(call)}"
+
+
+def _dotted(call: CallRecord) -> str:
     return call.method.removeprefix("/").replace("/", ".")
-
-
-def rpc_attributes(call: CallRecord) -> dict[str, str | int]:
-    """Return the attributes that opentelemetry-instrumentation-grpc gives a call's method."""
-    service, _, method = call.method[1:].rpartition("/")
-    return {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
 
 
 def _end(span: Span, status: Status, message: str | None) -> None:

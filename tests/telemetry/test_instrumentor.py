@@ -6,6 +6,8 @@ import pytest
 from grpclib.exceptions import GRPCError
 from opentelemetry import context, propagate, trace
 from opentelemetry.propagators.composite import CompositePropagator
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -18,7 +20,7 @@ from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.telemetry._instrumentor import Instrumentor
-from orbit_net.telemetry.opentelemetry import Traces
+from orbit_net.telemetry.opentelemetry import Measurements, Traces
 from orbit_net.testing import ChannelFor
 from support.echo import Echo, EchoStub, RawCodec, running
 from support.spans import named
@@ -188,3 +190,69 @@ async def test_only_channels_and_servers_of_the_adapter_are_left_to_grpcios_inst
         async with ChannelFor([servicers], RawCodec()) as channel:
             await EchoStub(channel).unary(b"x")
         assert names(exporter) == ONCE
+
+
+OPT_IN = "OTEL_SEMCONV_STABILITY_OPT_IN"
+EXPERIMENTAL = {"rpc.system": "grpc", "rpc.service": "test.Echo", "rpc.method": "Unary", "rpc.grpc.status_code": 5}
+STABLE = {"rpc.system.name": "grpc", "rpc.method": "test.Echo/Unary", "rpc.status_code": "NOT_FOUND"}
+
+
+def rpc_attributes(span):
+    return {name: value for name, value in span.attributes.items() if name.startswith("rpc.")}
+
+
+@pytest.mark.parametrize(
+    ("listed", "expected", "name"),
+    [
+        ("http,rpcx", EXPERIMENTAL, "Recv.test.Echo.Unary"),
+        ("http, rpc", STABLE, "test.Echo/Unary"),
+        ("rpc,rpc/dup", EXPERIMENTAL | STABLE, "test.Echo/Unary"),
+    ],
+)
+async def test_opt_in_variable_selects_the_attributes_and_the_name(exporter, monkeypatch, listed, expected, name):
+    monkeypatch.setenv(OPT_IN, listed)
+    with instrumented():
+        server, client = await failed_spans(exporter, b"NOT_FOUND")
+    assert rpc_attributes(server) == rpc_attributes(client) == expected
+    assert (server.name, client.name) == (name, name.replace("Recv", "Sent"))
+    assert "error.type" not in server.attributes
+    assert client.attributes.get("error.type") == expected.get("rpc.status_code")
+
+
+async def test_explicit_traces_get_the_stable_attributes_and_keep_their_names(exporter, monkeypatch):
+    monkeypatch.setenv(OPT_IN, "rpc")
+    with Traces():
+        server, client = await failed_spans(exporter, b"NOT_FOUND")
+    assert names(exporter) == ONCE
+    assert rpc_attributes(server) == rpc_attributes(client) == STABLE
+    assert server.attributes["error.type"] == "NOT_FOUND"
+
+
+async def test_stable_span_of_an_unknown_method_has_its_path_only_as_the_original(exporter, monkeypatch):
+    monkeypatch.setenv(OPT_IN, "rpc")
+    with instrumented():
+        server, _ = await failed_spans(exporter, b"x", services=())
+    unknown = {"rpc.method": "_OTHER", "rpc.method_original": "test.Echo/Unary", "rpc.status_code": "UNIMPLEMENTED"}
+    assert (server.name, rpc_attributes(server)) == ("grpc", STABLE | unknown)
+    assert server.attributes["error.type"] == "UNIMPLEMENTED"
+
+
+@pytest.mark.parametrize("listed", ["", "rpc"])
+async def test_measurements_add_the_stable_durations_only_after_the_opt_in(monkeypatch, listed):
+    monkeypatch.setenv(OPT_IN, listed)
+    reader = InMemoryMetricReader()
+    with Measurements(MeterProvider([reader])):
+        async with Server([Failing()], codec=RawCodec()) as server:
+            [target] = await server.listen("127.0.0.1:0")
+            async with Channel(target, codec=RawCodec()) as channel:
+                with pytest.raises(RpcError):
+                    await EchoStub(channel).unary(b"NOT_FOUND")
+    [scope] = reader.get_metrics_data().resource_metrics[0].scope_metrics
+    points = {metric.name: [one.attributes for one in metric.data.data_points] for metric in scope.metrics}
+    address = {"server.address": "127.0.0.1", "server.port": int(target.rpartition(":")[2])}
+    expected = {
+        "rpc.client.call.duration": [STABLE | address | {"error.type": "NOT_FOUND"}],
+        "rpc.server.call.duration": [STABLE],
+    }
+    assert {name: found for name, found in points.items() if name.startswith("rpc.")} == (expected if listed else {})
+    assert "grpc.server.call.duration" in points
