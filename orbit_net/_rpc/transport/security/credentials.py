@@ -30,7 +30,7 @@ from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE, TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
-from orbit_net._rpc.transport.security.x509 import contains_der, issuer_expiry, validity_of
+from orbit_net._rpc.transport.security.x509 import contains_der, issuer_expiry, layout_hint, validity_of
 from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net.errors import ConfigurationError, ConnectError
 
@@ -122,12 +122,13 @@ def _load_pair(context: ssl.SSLContext, config: TlsConfig, seen: Seen | None) ->
         with _path(certificate, chain) as chain_path, _path(key, secret) as key_path:
             context.load_cert_chain(chain_path, key_path, partial(_password, config.password, key))
     except ssl.SSLError as error:
-        raise ConfigurationError(_describe_pair(error, certificate, key, config.password)) from error
+        hint = "" if error.reason == "KEY_VALUES_MISMATCH" else layout_hint(_narrow(chain), _narrow(secret))
+        raise ConfigurationError(_describe_pair(error, certificate, key, config.password) + hint) from error
     except (OSError, ValueError) as error:
         if getattr(error, "errno", None) == errno.ESPIPE:  # with a pipe, ssl reports this in place of the cause
             causes = "one of them is invalid" + ("" if config.password is None else ", or the password is wrong")
             text = f"the private key {_name(key)} does not belong to the certificate {_name(certificate)}, or {causes}"
-            raise ConfigurationError(text) from None
+            raise ConfigurationError(text + layout_hint(_narrow(chain), _narrow(secret))) from None
         raise ConfigurationError(f"the certificate {_name(certificate)} is unusable: {error}") from error
 
 

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
-from orbit_net._rpc.transport.security.x509 import CertificateId, id_of, revoked_in
+from orbit_net._rpc.transport.security.x509 import CertificateId, id_of, layout_hint, revoked_in
 from orbit_net.errors import ConfigurationError
 
 _BUNDLE: Final = 16_384
@@ -98,7 +98,7 @@ class Roots:
                 if revoked := revoked_in(self.pem):
                     _revoked[context] = revoked
             except (ssl.SSLError, ValueError) as error:
-                raise ConfigurationError(f"the ca {self.name} is broken: {error}") from error
+                raise ConfigurationError(f"the ca {self.name} is broken: {error}{layout_hint(self.pem)}") from error
         elif self.paths == openssl_paths():
             context.load_default_certs(ssl.Purpose.SERVER_AUTH)
             return context

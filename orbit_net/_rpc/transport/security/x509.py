@@ -18,6 +18,13 @@ _SEQUENCE: Final = 0x30
 _VERSION: Final = 0xA0
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
 """A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
+_DAMAGED_LAYOUTS: Final = (
+    (rb"-----(\\r)?\\n", "the PEM has the two characters \\n in place of line breaks: replace them"),
+    (rb"-----BEGIN [A-Z0-9 ]+-----[ \t]*[A-Za-z0-9+/]", "the PEM is on one line: restore its line breaks"),
+    (rb"(?m)^[ \t]+-----(BEGIN|END) ", "the PEM is indented: remove the spaces at the start of its lines"),
+)
+"""What environment variables, YAML and string literals do to PEM. It is not repaired: indenting disables a CA."""
+
 _STRING_ENCODINGS: Final = {
     0x0C: "utf-8",  # UTF8String
     0x13: "latin-1",  # PrintableString
@@ -66,6 +73,14 @@ def issuer_expiry(chain: bytes) -> datetime | None:
                 _start, end = _elements(validity.content)
                 ends.append(_time(end))
     return max(ends, default=None)
+
+
+def layout_hint(*pems: bytes) -> str:
+    """Return the end of an error message that names what has damaged the lines of PEM, or an empty string."""
+    for pattern, cause in _DAMAGED_LAYOUTS:
+        if any(re.search(pattern, pem) for pem in pems):
+            return f"; {cause}"
+    return ""
 
 
 def contains_der(pem: bytes) -> bool:

@@ -217,3 +217,16 @@ async def test_tcp_probe_does_not_hide_the_next_failed_handshake(site, caplog):
         with pytest.raises(RpcError):
             await call(target, site.for_client())
         await until(lambda: "the client sent no certificate" in caplog.text)
+
+
+@pytest.mark.parametrize(
+    ("line_break", "cause"), [(b"\n    ", "is indented"), (rb"\n", "in place of line breaks"), (b" ", "on one line")]
+)
+@pytest.mark.parametrize("part", ["certificate", "private_key", "ca"])
+def test_pem_with_damaged_lines_is_rejected_with_the_cause(site, part, line_break, cause):
+    intact = site.for_mtls()
+    with open(getattr(intact, part), "rb") as file:
+        damaged = file.read().replace(b"\n", line_break).decode()
+    with pytest.raises(ConfigurationError, match=cause) as caught:
+        Server([], tls=site.for_mtls(**{part: damaged}))
+    assert damaged[40:60] not in str(caught.value)
