@@ -32,8 +32,10 @@ Reply = TypeVar("Reply")
 
 _log: Final = logging.getLogger("orbit_net.server")
 
-_ASYNC_TYPE: Final = re.compile(r"\b(Awaitable|Coroutine|Async(Iter|Gen))|\b(Future|Task)\[|asyncio\.").search
-"""Return annotations of async results. A bare ``Task`` is more likely a message."""
+_ASYNC_TYPE: Final = re.compile(
+    r"\b(Awaitable|Coroutine|Async(Iter|Gen))((ator|able|erator)?(Type)?\b|\w*\[)|\b(Future|Task)\[|\basyncio\."
+).search
+"""Return annotations of async results. A bare ``Task`` or ``AsyncGenerateResponse`` is more likely a message."""
 _BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search
 _NO_LOOP: Final = re.compile(r"no (running|current) event loop|async(hronous)? (context|event loop)").search
 """The errors of asyncio, trio, anyio and sniffio for a call outside their event loop."""

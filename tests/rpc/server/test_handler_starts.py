@@ -360,3 +360,27 @@ async def test_handler_reads_its_request_through_a_hook_after_sending_an_error()
         with pytest.raises(RpcError, match="PERMISSION_DENIED"):
             await stub.sum([b"1", b"2"])
     assert audited == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(
+    ("returns", "on_loop"),
+    [
+        ("AsyncGenerateResponse", False),
+        ("shop.AsyncIterationsReply", False),
+        ("CoroutineStats", False),
+        ("types.CoroutineType", True),
+        ("AsyncGenerator", True),
+        ("AsyncGenOf[bytes]", True),
+    ],
+)
+async def test_reply_type_that_only_starts_like_an_async_type_runs_in_a_thread(returns, on_loop):
+    threads = []
+
+    def unary(self, request):
+        threads.append(threading.current_thread())
+        return Echo.unary(self, request) if on_loop else request
+
+    unary.__annotations__["return"] = returns
+    async with serving(type("Service", (Echo,), {"unary": unary})()) as stub:
+        assert await stub.unary(b"a") == b"a"
+    assert (threads == [threading.current_thread()]) is on_loop
