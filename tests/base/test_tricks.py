@@ -252,8 +252,10 @@ def requirements():
 def test_every_imported_package_is_declared():
     packages = {name.partition(".")[0] for nodes in modules().values() for name in imported(nodes)}
     needed = {DISTRIBUTIONS.get(name, name) for name in packages - sys.stdlib_module_names - PROVIDED}
-    # protovalidate has compiled code, so it must not be declared: users of Validation install it.
-    assert needed - {one.name for one in requirements()} == {"protovalidate"}
+    # These have compiled code, so they must not be declared: users of Validation, or of zstd, install them.
+    compiled = {"protovalidate", "backports"}
+    # compression is in the standard library from Python 3.14.
+    assert needed - {one.name for one in requirements()} - {"compression"} == compiled
 
 
 @pytest.mark.parametrize("name", sorted(tricks.BOUNDED))
