@@ -148,8 +148,9 @@ class FilePath(Text):
         return _unless_in_use(path, os.path.expanduser(path))
 
     def parse(self, text: str) -> str:
-        """Return the path without a line ending."""
-        return _unless_in_use(text, Text.parse(self, text))
+        """Return the path without a line ending, and without the quotes that Docker's env files keep."""
+        line = _unless_in_use(text, Text.parse(self, text))
+        return _unless_in_use(line, without_quotes(line))
 
     @staticmethod
     def beside(folder: str, value: Any) -> Any:
@@ -157,6 +158,12 @@ class FilePath(Text):
         if not isinstance(value, str) or not value or value[0] == ":" or "\0" in value:
             return value
         return _unless_in_use(os.path.join(folder, value), os.path.join(folder, os.path.expanduser(value)))
+
+
+def without_quotes(text: str) -> str:
+    """Return what is between the quotes around a whole variable, or else the text as it is."""
+    quoted = re.fullmatch(r"""\s*(?:"([^"]*)"|'([^']*)')\s*""", text)
+    return text if quoted is None else quoted[1] or quoted[2] or ""
 
 
 def _unless_in_use(literal: str, meant: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import tomllib
@@ -24,11 +25,15 @@ from orbit_net._cluster.node.configuration.kinds import (
     MergePatch,
     Span,
     WrongValue,
+    without_quotes,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from orbit_net._cluster.node.configuration.keys import Key
+
+_log = logging.getLogger("orbit_net.node")
 
 FILE_VARIABLE: Final = f"{PREFIX}CONFIG"
 """The variable that names the file."""
@@ -46,7 +51,16 @@ _MAX_UNKNOWN: Final = 20
 """Unknown keys that are reported one by one: finding the nearest known key takes milliseconds."""
 _DEPTH: Final = 3
 """Names in the longest path that an error points at: section, key, and name in a table."""
-_CLOSERS: Final = ("]", "}", '"""', "'''")
+_TOKEN: Final = re.compile(
+    r'"{3}(?:[^"\\]+|\\.|"(?!"{2}))*"{3,5}'
+    r"|'{3}.*?'{3,5}"
+    r'|"(?:[^"\\]+|\\.)*"'
+    r"|'[^']*'"
+    r"|#[^\n]*"
+    r"|[][{}\n]",
+    re.DOTALL,
+)
+"""In valid TOML: the four kinds of string, a comment, a bracket or a line end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +104,7 @@ def read_settings(
 
     Raises :class:`ConfigValidationError` if the file cannot be read or is not valid TOML.
     """
-    of_file = () if file is None else _of_file(Path(os.path.expanduser(os.fspath(file).rstrip("\r\n"))))
+    of_file = () if file is None else _of_file(Path(os.path.expanduser(FilePath().parse(os.fspath(file)))))
     assignments = [*_of_program(given), *of_file, *_of_environment(environment)]
     found: dict[str, Setting] = {}
     mistakes = []
@@ -170,13 +184,30 @@ def _of_environment(environment: Mapping[str, str]) -> Iterator[_Assignment]:
     for variable, text in sorted(environment.items()):
         key = _VARIABLES.get(variable)
         if key is not None:
-            try:
-                value = key.kind.parse(text)
-            except InvalidVariable as error:
-                value = error
-            yield _Assignment(key.name, value, f"${variable}")
+            yield _of_variable(key, text)
         elif variable.startswith(PREFIX) and variable not in _NOT_KEYS and not _OF_KUBERNETES.search(variable):
             yield _Assignment(variable, text, f"${variable}")
+
+
+def _of_variable(key: Key, text: str) -> _Assignment:
+    """Docker's env files keep the quotes around a value. They are removed, unless the value is valid with them."""
+    as_written = _parsed(key, text)
+    if isinstance(key.kind, FilePath) or (bare := without_quotes(text)) == text:  # a path has a rule of its own
+        return as_written
+    try:
+        _checked(as_written)
+    except _Wrong:
+        return _parsed(key, bare)
+    _log.warning("the quotes around the value of $%s are kept as part of it", key.variable)
+    return as_written
+
+
+def _parsed(key: Key, text: str) -> _Assignment:
+    try:
+        value = key.kind.parse(text)
+    except InvalidVariable as error:
+        value = error
+    return _Assignment(key.name, value, f"${key.variable}")
 
 
 def _of_file(file: Path) -> Iterator[_Assignment]:
@@ -234,23 +265,12 @@ def _values(content: Mapping[str, Any]) -> Iterator[tuple[tuple[str, ...], Any]]
 
 
 def lines_of(text: str) -> dict[tuple[str, ...], int]:
-    """Return the line number of each table and key of a valid TOML file, by path.
-
-    A TOML statement ends at a line end unless a bracket or string is open, and can be parsed alone. So lines are
-    collected until tomllib accepts them.
-    """
+    """Return the line number of each table and key of a valid TOML file, by path."""
     found: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
-    statement, begin = "", 0
-    for number, line in enumerate(text.split("\n"), 1):
-        begin = begin if statement else number
-        statement += f"{line}\n"
-        if begin != number and not any(closer in line for closer in _CLOSERS):
-            continue
-        try:
-            read = tomllib.loads(statement)
-        except tomllib.TOMLDecodeError:
-            continue
+    line = 1
+    for statement in _statements(f"{text}\n"):
+        read = tomllib.loads(statement)
         paths = list(_paths(read))
         if statement.lstrip().startswith("[") and paths:
             table = paths[-1]
@@ -258,9 +278,22 @@ def lines_of(text: str) -> dict[tuple[str, ...], int]:
         else:
             paths = [(*table, *path) for path in paths]
         for path in paths:
-            found.setdefault(path, begin)
-        statement = ""
+            found.setdefault(path, line)
+        line += statement.count("\n")
     return found
+
+
+def _statements(text: str) -> Iterator[str]:
+    """Split valid TOML at each line end outside brackets and strings. Each part can be parsed alone."""
+    start = depth = 0
+    for token in _TOKEN.finditer(text):
+        if token[0] in ("[", "{"):
+            depth += 1
+        elif token[0] in ("]", "}"):
+            depth -= 1
+        elif token[0] == "\n" and not depth:
+            yield text[start : token.end()]
+            start = token.end()
 
 
 def _paths(value: Any, depth: int = _DEPTH) -> Iterator[tuple[str, ...]]:

@@ -4,6 +4,7 @@ import dataclasses
 import os
 import pickle
 import re
+import tomllib
 
 import pytest
 
@@ -396,3 +397,32 @@ def test_default_election_timeout_outlasts_a_garbage_collection_where_it_fits(gi
     assert config.raft.election_timeout == expected
     if "raft" not in given:
         assert NodeConfig(node=config.node, peers=config.peers, directory=config.directory) == config
+
+
+def test_each_statement_is_parsed_once_whatever_its_strings_and_comments_contain(monkeypatch):
+    items = ['"[::1]:1", # ]', '\'\\\', "\\"]",', '"""]\n""]\\"""""",', "'" * 3 + "]\n" + "'" * 5 + ",", "{ a = [] },"]
+    text = "[node]\nlist = [\n" + "\n".join(items * 50) + "\n]\n# it's [\n['a]'] # [\nlast = 1"
+    parsed, loads = [], tomllib.loads
+    monkeypatch.setattr(tomllib, "loads", lambda part: parsed.append(part) or loads(part))
+    assert lines_of(text) == {("node",): 1, ("node", "list"): 2, ("a]",): 355, ("a]", "last"): 356}
+    assert "".join(parsed) == f"{text}\n"
+
+
+@pytest.mark.parametrize("quote", ['"', "'"])
+def test_quotes_of_a_docker_env_file_are_removed_unless_the_value_is_valid_with_them(quote, caplog):
+    given = {"NODE_NAME": "a", "NODE_DATA": "/data", "RAFT_TICK": "20ms", "SERVER_COMPRESSION": "gzip"}
+    environment = {f"ORBIT_NET_{name}": f"{quote}{text}{quote}\r" for name, text in given.items()}
+    environment |= {"ORBIT_NET_NODE_NAME": "a", "ORBIT_NET_SECURITY_SECRETS": f"{quote}{'s' * 32}{quote}"}
+    settings = read_settings(None, environment, {})
+    values = [settings.keys[name].value for name in ("node.data", "raft.tick", "server.compression")]
+    assert (settings.mistakes, values) == ((), ["/data", 0.02, "gzip"])
+    assert list(settings.keys["security.secrets"].value) == [environment["ORBIT_NET_SECURITY_SECRETS"]]
+    assert caplog.messages == ["the quotes around the value of $ORBIT_NET_SECURITY_SECRETS are kept as part of it"]
+
+
+def test_quoted_path_that_already_has_data_stays_in_use(tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    os.makedirs("'/data'")
+    settings = read_settings(None, {"ORBIT_NET_NODE_DATA": "'/data'"}, {})
+    assert settings.keys["node.data"].value == "'/data'"
+    assert "exists as written" in caplog.text
