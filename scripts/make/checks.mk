@@ -84,7 +84,7 @@ slow: .venv/installed .venv-full/group-integrations node-tools tonic-peer ## run
 	$(PURE)/pytest -qqq --collect-only --tier=quick --list-quick=.venv/quick-cases | sed "/: [0-9]*$$/d"
 	diff .venv/quick-cases .venv-full/quick-cases
 
-release-tier: .venv-full/group-integrations .tools/datadog/installed node-tools go-programs ## run the release tier, without interop, stress and timed tests
+release-tier: .venv-full/group-integrations .tools/datadog/installed .tools/betterproto1/installed node-tools go-programs ## run the release tier, without interop, stress and timed tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=release --ignore=tests/interop \
 		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop=tests/cluster/)
 

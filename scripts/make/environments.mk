@@ -64,6 +64,11 @@ stale-environment:
 	$(PIP) install -q --no-compile $(PINS) --target $(@D) --group datadog
 	touch $@
 
+.tools/betterproto1/installed: .venv/ready pyproject.toml
+	rm -rf $(@D)
+	$(PIP) install -q --no-compile --no-deps --target $(@D) --group betterproto1
+	touch $@
+
 dist/wheel: .venv/ready pyproject.toml README.md LICENSE $(SOURCES) $(IF_REMOVED)
 	rm -rf dist
 	$(PURE)/python -m hatchling build -t wheel

@@ -23,8 +23,9 @@ from functools import partial
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._rpc.codec.betterproto_messages import is_betterproto, own_field_name
+from orbit_net._rpc.codec.betterproto_messages import is_betterproto
 from orbit_net._rpc.codec.foreign import foreign_name
+from orbit_net._rpc.codec.json.uncompiled import own_field_name
 from orbit_net._rpc.codec.json.values import Invalid
 from orbit_net._rpc.codec.merging.buf import BufMerging
 from orbit_net._rpc.codec.parsers import has_no_hooks, library_of
