@@ -6,6 +6,8 @@ orbit_net depends on neither library.
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from typing import Any
 
@@ -32,12 +34,24 @@ def google_class(name: str) -> Any:
     return import_module("google.protobuf.message_factory").GetMessageClass(descriptor)
 
 
+@cache
+def google_json_format() -> Any:
+    """Return ``google.protobuf.json_format``.
+
+    It ignores the JSON names of enum values until the module of their option is imported, and generated code does not
+    import that.
+    """
+    with suppress(ImportError):  # before protobuf 7.36
+        import_module("google.protobuf.json_enumvalue_options_pb2")
+    return import_module("google.protobuf.json_format")
+
+
 def foreign_to_dict(message: Any, *, defaults: bool = False, proto_names: bool = False) -> Any:
     """Return a message's ProtoJSON as Python values. Raises :class:`EncodeError`."""
     try:
         if hasattr(message, "DESCRIPTOR"):
             # By position: protobuf 5 has renamed the second parameter.
-            return import_module("google.protobuf.json_format").MessageToDict(message, defaults, proto_names)
+            return google_json_format().MessageToDict(message, defaults, proto_names)
         return read_json(message.to_json(always_emit_implicit=defaults, use_proto_field_name=proto_names))
     except Exception as error:
         raise EncodeError(f"{type(message).__name__} cannot be encoded as JSON: {error}") from error

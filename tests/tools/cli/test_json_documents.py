@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._tools.cli.schema.message_formats import Document, JsonDocuments
+from orbit_net._tools.cli.schema.message_formats import Document, JsonDocuments, TextFormat
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text('a"\\{}[]\n é😀'),
@@ -69,3 +69,37 @@ def test_json_document_is_emitted_as_soon_as_it_is_complete():
 def test_json_document_offset_maps_to_line_and_column_of_the_whole_input():
     assert Document("ab\ncd", 3, 5).place(1) == (3, 6)
     assert Document("ab\ncd", 3, 5).place(3) == (4, 1)
+
+
+class Uncopied(str):
+    """A piece that fails the test if it is appended to the text before it, which would copy that text again."""
+
+    def __radd__(self, earlier):
+        raise AssertionError("the earlier text is copied for each piece")
+
+
+@pytest.mark.parametrize("pieces", [['{"a": "', "b" * 50, "\\", '"', '"}'], ["12", "34", "56"]])
+def test_long_document_is_not_copied_for_each_piece(pieces):
+    assert split(*map(Uncopied, pieces)) == [Document("".join(pieces))]
+
+
+def test_piece_with_many_documents_is_not_copied_for_each_of_them():
+    class Counted(str):
+        copied = 0
+
+        def __getitem__(self, index):
+            part = super().__getitem__(index)
+            Counted.copied += len(part)
+            return Counted(part)
+
+    text = Counted('{"a": 1}\n' * 200)
+    assert [document.line for document in split(text)] == list(range(1, 201))
+    assert len(text) <= Counted.copied <= 3 * len(text)
+
+
+def test_text_format_is_split_at_record_separators_without_copying():
+    records = TextFormat(None).split()
+    found = [
+        document.text for piece in ("a:", " 1\x1eb", ": 2\x1e\x1e", "c") for document in records.feed(Uncopied(piece))
+    ]
+    assert [*found, *(document.text for document in records.feed(": 3", is_last=True))] == ["a: 1", "b: 2", "", "c: 3"]

@@ -160,3 +160,20 @@ async def test_printed_proto_text_has_comments_above_their_declarations(tmp_path
     text = proto_text(await schema.require("odd.Odd"))
     assert text.startswith("// Has\n//   everything.\nmessage Odd {\n")
     assert "  // one line\n  // another\n  optional int64 long_name = 30" in text
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("shop.Shop", "has the service shop.Shop, but its reflection has no descriptors.* --proto"),
+        ("shop.Shop.Place", "has the service shop.Shop, but"),
+        ("shop.Shopp", r"no symbol shop.Shopp; did you mean shop.Shop\?"),
+    ],
+)
+async def test_service_that_is_listed_without_descriptors_is_not_suggested_for_itself(name, text):
+    class Listing(Counted):
+        async def services(self):
+            return ["shop.Shop"]
+
+    with pytest.raises(CommandError, match=text):
+        await Schema(Listing()).require(name)

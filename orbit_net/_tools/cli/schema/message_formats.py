@@ -7,12 +7,13 @@ from dataclasses import dataclass
 from json import JSONDecodeError
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from google.protobuf import json_format, text_format  # type: ignore[import-untyped]
+from google.protobuf import text_format  # type: ignore[import-untyped]
 from google.protobuf.descriptor import FieldDescriptor  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pb2 import FileDescriptorProto  # type: ignore[import-untyped]
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
 from orbit_net._base.log.escape import printable
+from orbit_net._rpc.codec.foreign import google_json_format
 from orbit_net._tools.cli.encoding import readable
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.schema.schema import nearest
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from orbit_net._tools.cli.schema.schema import Schema
 
 
+json_format: Final = google_json_format()
+
 _TYPE: Final = re.compile(r'"@type"\s*:\s*"(?:[^"]*/)?([\w.]+)"')
 _UNKNOWN_FIELD: Final = re.compile(r'Message type "([\w.]+)" has no field named "([^"]*)"')
 _UNKNOWN_TYPE: Final = re.compile(r"descriptor by type_url: (?:\S*/)?(\w+(?:\.\w+)*)")
@@ -31,7 +34,7 @@ _FAILED_FIELD: Final = re.compile(r"Failed to parse (\w+) field")
 _BLANK: Final = re.compile(r"[ \t\r\n]*")
 _MARK: Final = re.compile(r'["\[\]{}]')
 _IN_TEXT: Final = re.compile(r'["\\]')
-_WORD: Final = re.compile(r'[^ \t\r\n"\[\]{}]+')
+_WORD: Final = re.compile(r'[^ \t\r\n"\[\]{}]*')
 _UNKNOWN: Final = "orbit_net.cli.Unknown"
 _MAX_DEPTH: Final = 100
 
@@ -118,11 +121,15 @@ class _Records:
     """Splits text at the record separator of ASCII, as grpcurl does."""
 
     def __init__(self) -> None:
-        self._text = ""
+        self._parts: list[str] = []
 
     def feed(self, text: str, *, is_last: bool = False) -> Iterator[Document]:
-        *whole, self._text = (self._text + text).split("\x1e")
-        yield from map(Document, [*whole, self._text] if is_last else whole)
+        *ends, rest = (f"{text}\x1e" if is_last else text).split("\x1e")
+        for end in ends:
+            document = Document("".join([*self._parts, end]))
+            self._parts.clear()
+            yield document
+        self._parts.append(rest)
 
 
 class TextFormat:
@@ -177,62 +184,74 @@ class Document:
 
 
 class JsonDocuments:
-    """Finds the boundaries of JSON documents. Invalid JSON is kept in one piece, so that the parser reports it."""
+    """Finds the boundaries of JSON documents. Invalid JSON is kept in one piece, so that the parser reports it.
+
+    Each piece of text is scanned once, and each document is joined once.
+    """
 
     def __init__(self) -> None:
-        self._text = ""
-        self._at = 0  # the text before this index has been scanned
+        self._parts: list[str] = []  # of the document that has started
         self._depth = 0
+        self._is_word = False  # a number, or a name such as true
         self._is_in_text = False
-        self._line = self._column = 1
+        self._is_escaped = False  # the last piece ended with a backslash
+        self._line = 1
+        self._column = 1
 
     def feed(self, text: str, *, is_last: bool = False) -> Iterator[Document]:
         """Yield the documents that end in ``text``; with ``is_last``, also any incomplete remainder."""
-        self._text += text
-        while self._find_end(is_last=is_last):
+        start = 0
+        while (start := self._skip_blanks(text, start)) < len(text):
+            if not self._parts:
+                self._is_word = _MARK.match(text, start) is None
+            end = self._end_of_word(text, start) if self._is_word else self._end_of_value(text, start)
+            self._parts.append(text[start:end])
+            if end is None:
+                break
             yield self._cut()
-        if is_last and self._text:
-            self._at = len(self._text)
+            start = end
+        if is_last and self._parts:
             yield self._cut()
 
-    def _find_end(self, *, is_last: bool) -> bool:
-        """Advance ``_at`` to the end of a document or of the text, and return whether a document ended."""
-        if not self._at:
-            self._drop(_BLANK.match(self._text).end())  # type: ignore[union-attr]  # it always matches
-            if not self._text:
-                return False
-            word = _WORD.match(self._text)
-            if word is not None:  # a number, or a name such as true, which may go on in the next piece
-                self._at = word.end() if is_last or word.end() < len(self._text) else 0
-                return bool(self._at)
-        while found := (_IN_TEXT if self._is_in_text else _MARK).search(self._text, self._at):
-            mark = found[0]
+    def _skip_blanks(self, text: str, start: int) -> int:
+        """Return where the next document starts, or where the one that has started goes on."""
+        if self._parts:
+            return start
+        end = _BLANK.match(text, start).end()  # type: ignore[union-attr]  # it always matches
+        self._move_past(text[start:end])
+        return end
+
+    def _end_of_word(self, text: str, start: int) -> int | None:
+        end = _WORD.match(text, start).end()  # type: ignore[union-attr]  # it always matches
+        return end if end < len(text) else None
+
+    def _end_of_value(self, text: str, at: int) -> int | None:
+        """Return the end of a string, array or object, or None if it goes on in the next piece."""
+        at += self._is_escaped
+        while found := (_IN_TEXT if self._is_in_text else _MARK).search(text, at):
+            mark, at = found[0], found.end()
             if mark == "\\":
-                if found.end() == len(self._text):  # what it escapes is in the next piece
-                    self._at = found.start()
-                    return False
-                self._at = found.end() + 1
-                continue
-            self._at = found.end()
-            if mark == '"':
+                at += 1
+            elif mark == '"':
                 self._is_in_text = not self._is_in_text
             else:
                 self._depth += 1 if mark in "[{" else -1
             if self._depth <= 0 and not self._is_in_text:
-                return True
-        self._at = len(self._text)
-        return False
+                return at
+        self._is_escaped = at > len(text)
+        return None
 
     def _cut(self) -> Document:
-        document = Document(self._text[: self._at], self._line, self._column)
-        self._drop(self._at)
-        self._at = self._depth = 0
+        document = Document("".join(self._parts), self._line, self._column)
+        self._move_past(document.text)
+        self._parts.clear()
+        self._depth = 0
         self._is_in_text = False
+        self._is_escaped = False
         return document
 
-    def _drop(self, end: int) -> None:
-        self._line, self._column = Document(self._text[:end], self._line, self._column).place(end)
-        self._text = self._text[end:]
+    def _move_past(self, text: str) -> None:
+        self._line, self._column = Document(text, self._line, self._column).place(len(text))
 
 
 async def reveal(schema: Schema, message: Any, depth: int = 0) -> None:

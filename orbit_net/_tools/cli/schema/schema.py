@@ -81,6 +81,12 @@ class Schema:
             services = await self.services()
             for service in services:
                 await self.find(service)
+            for service in services:
+                if f"{name}.".startswith(f"{service}.") and service not in self._symbols:
+                    raise CommandError(
+                        f"the server has the service {service}, but its reflection has no descriptors of it; "
+                        "pass its .proto file with --proto, or a descriptor set with --protoset"
+                    )
             raise CommandError(f"there is no symbol {name}{nearest(name, [*services, *self._symbols])}")
         return found
 
@@ -89,6 +95,9 @@ class Schema:
 
         They are visible only if the descriptor is parsed again with the extensions that its file imports.
         """
+        for name in symbol.file.option_dependency:
+            with suppress(CommandError):
+                await self._pool(await self._file_called(name))
         with suppress(CommandError, KeyError):  # without them, all the rest can still be shown
             await self._pool(symbol.file)
             kind = GetMessageClass(self.pool.FindMessageTypeByName("google.protobuf.FileDescriptorProto"))
