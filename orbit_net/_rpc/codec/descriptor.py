@@ -18,9 +18,31 @@ IDEMPOTENT: Final = 2
 
 @dataclass(eq=False, repr=False)
 class Named(betterproto2.Message):
-    """A oneof or a value of an enum, of which the name is enough."""
+    """A oneof, of which the name is enough. Also ``pb.enumvalue.JsonEnumValueOptions``, which has the same field."""
 
     name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
+
+
+@dataclass(eq=False, repr=False)
+class EnumValueOptions(betterproto2.Message):
+    """``google.protobuf.EnumValueOptions``, with the extension ``pb.enumvalue.json`` of edition 2026."""
+
+    json: Named | None = betterproto2.field(998, betterproto2.TYPE_MESSAGE, optional=True)
+
+
+@dataclass(eq=False, repr=False)
+class EnumValueDescriptor(betterproto2.Message):
+    """``google.protobuf.EnumValueDescriptorProto``."""
+
+    name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
+    options: EnumValueOptions | None = betterproto2.field(3, betterproto2.TYPE_MESSAGE, optional=True)
+
+    @property
+    def json_name(self) -> str:
+        """The name that JSON is written with."""
+        if self.options is None or self.options.json is None:
+            return self.name
+        return self.options.json.name
 
 
 @dataclass(eq=False, repr=False)
@@ -28,7 +50,7 @@ class EnumDescriptor(betterproto2.Message):
     """``google.protobuf.EnumDescriptorProto``."""
 
     name: str = betterproto2.field(1, betterproto2.TYPE_STRING)
-    value: list[Named] = betterproto2.field(2, betterproto2.TYPE_MESSAGE, repeated=True)
+    value: list[EnumValueDescriptor] = betterproto2.field(2, betterproto2.TYPE_MESSAGE, repeated=True)
 
 
 @dataclass(eq=False, repr=False)

@@ -104,7 +104,11 @@ def takes_null(kind: Kind) -> bool:
 
 
 def enum_names(cls: Any) -> dict[str, int]:
-    """Return the numbers of an enum by their proto names. Of aliases, the one to write comes first."""
+    """Return the numbers of an enum by the names that JSON may have. Of a number's names, the one to write is first."""
+    return {**getattr(cls, "__proto_json_names__", {}), **_proto_names(cls)}
+
+
+def _proto_names(cls: Any) -> dict[str, int]:
     declared: dict[str, int] | None = getattr(cls, "__proto_values__", None)
     if declared is not None:
         return declared

@@ -11,7 +11,7 @@ from orbit_net.compiler.emitters.comments import docstring, full_comment
 from orbit_net.compiler.emitters.dependencies import embedded_imports, generated_extensions
 from orbit_net.compiler.emitters.descriptors import descriptors_argument
 from orbit_net.compiler.emitters.fields import WRAPPERS, FieldWriter
-from orbit_net.compiler.emitters.layout import call, collection
+from orbit_net.compiler.emitters.layout import call, collection, literal
 from orbit_net.compiler.emitters.namespace import Namespace
 from orbit_net.compiler.errors import CompileError
 from orbit_net.compiler.frontend.features import is_closed
@@ -135,6 +135,9 @@ class _ModuleWriter:
         if any(member != value.name for member, value in members.items()):
             values = [f'"{value.name}": {value.number}' for value in enum.values]
             properties += "\n" + collection("    __proto_values__ = {", values, "}")
+        if json_names := {value.json_name: value.number for value in enum.values if value.json_name is not None}:
+            values = [f"{literal(json_name)}: {number}" for json_name, number in json_names.items()]
+            properties += "\n" + collection("    __proto_json_names__ = {", values, "}")
         body = _members((_enum_member(member, value.number), value) for member, value in members.items())
         head = f"class {name}({self._names.runtime('ClosedEnum' if is_closed(enum) else 'Enum')}):"
         return _class(head, full_comment(enum), properties, body)

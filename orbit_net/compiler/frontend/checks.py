@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.frontend.edition_checks import check_edition_rules, lifetime_problem
+from orbit_net.compiler.frontend.enum_json_names import check_enum_json_names
 from orbit_net.compiler.frontend.features import feature, is_closed, is_packable
 from orbit_net.compiler.frontend.tree import (
     INT32_MAX,
@@ -58,7 +59,7 @@ def check(file: File, symbols: Symbols) -> None:
         if node.options and (problem := lifetime_problem(node)):
             node.error(problem)
         if file.edition >= Edition.E2023:
-            check_edition_rules(node)
+            check_edition_rules(node, symbols)
     _check_extensions(node for node in nodes if isinstance(node, Field) and node.extendee is not None)
 
 
@@ -281,6 +282,7 @@ def _check_enum(enum: Enum) -> None:
     if enum.values[0].number and not is_closed(enum):
         enum.error("the first value of an open enum must be 0", enum.values[0].number_at)
     _check_numbers(enum, enum.values)
+    check_enum_json_names(enum)
     allow_alias = enum.options.last("allow_alias")
     lenient = enum.file.edition is Edition.PROTO2 and enum.options.last("deprecated_legacy_json_field_conflicts")
     prefix = re.compile("".join(f"_*{letter}" for letter in enum.name.replace("_", "")) + "_*+(?=.)", re.IGNORECASE)

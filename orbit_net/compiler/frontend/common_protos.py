@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 __all__ = ["find_common", "missing_hint", "validation_rules"]
 
 _VALIDATE = "buf/validate/validate.proto"
+_JSON_OPTIONS = ("google/protobuf/json_enumvalue_options.proto", "google/protobuf/json_options.proto")
 _PACKAGE = "googleapis-common-protos"
 _FOLDERS = ("google/api/", "google/cloud/", "google/logging/", "google/longrunning/", "google/rpc/", "google/type/")
 _RENAMED = {"google/longrunning/operations.proto": "google/longrunning/operations_proto.proto"}
@@ -44,6 +45,8 @@ def missing_hint(name: str) -> str:
     """Return where to get an import that was not found, or an empty text."""
     if name == _VALIDATE:
         return "install protovalidate, or run buf export buf.build/bufbuild/protovalidate --output deps and add -I deps"
+    if name in _JSON_OPTIONS:
+        return "it needs version 7.36 or later of the package protobuf"
     if name.startswith("google/protobuf/") and name.endswith("_features.proto"):
         return "it comes with protoc: add -I with protoc's include folder"
     return (

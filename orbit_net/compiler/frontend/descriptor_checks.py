@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from orbit_net.compiler.frontend.enum_json_names import check_enum_json_names
 from orbit_net.compiler.frontend.tree import INTEGER_RANGES, MAX_FIELD_NUMBER, Enum, Field, File, Message, Range, Type
 
 __all__ = ["check_descriptor", "check_identifiers"]
@@ -35,6 +36,8 @@ def check_descriptor(file: File) -> None:
             _check_field(node)
         elif isinstance(node, Enum) and not node.values:
             node.error(f"the enum {node.full_name} has no values")
+        elif isinstance(node, Enum):
+            check_enum_json_names(node)
         elif isinstance(node, Message):
             numbers = [field.number for field in node.fields]
             if len(set(numbers)) < len(numbers):

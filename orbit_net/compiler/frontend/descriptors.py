@@ -31,6 +31,7 @@ from orbit_net.compiler.frontend.tree import (
     Type,
     Values,
 )
+from orbit_net.errors import CodecError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,6 +45,9 @@ _CHILDREN: Final[dict[type[Node], dict[int, str]]] = {
     Service: {2: "methods"},
 }
 """The field numbers of descriptor.proto, of which the paths in ``SourceCodeInfo`` consist."""
+_EDITION: Final = 14
+"""The field of ``FileDescriptorProto``."""
+_VISIBILITY_EXPORT: Final = 2
 
 
 def read_descriptor(data: bytes) -> File:
@@ -51,7 +55,7 @@ def read_descriptor(data: bytes) -> File:
     try:
         file = _file(data)
         check_identifiers(file)
-    except (DecodeError, ValueError, IndexError, TypeError, RecursionError) as error:
+    except (DecodeError, CodecError, ValueError, IndexError, TypeError, RecursionError) as error:
         raise CompileError(f"invalid file descriptor: {error}") from error
     return file
 
@@ -60,7 +64,7 @@ def _file(data: bytes) -> File:
     # protoc passes on comments that are not UTF-8, and the pure-Python protobuf rejects them.
     proto = FileDescriptorProto.FromString(without_field(data, SOURCE_CODE_INFO))
     file = File(name=proto.name, full_name=proto.package, tokens=Tokens(""), serialized=data, options=_options(proto))
-    file.edition = _edition(proto)
+    file.edition = _edition(proto, data)
     file.imports = [
         Import(str(name), "public" if index in proto.public_dependency else "", 0)
         for index, name in enumerate(proto.dependency)
@@ -73,18 +77,21 @@ def _file(data: bytes) -> File:
     return file
 
 
-def _edition(proto: Any) -> Edition:
+def _edition(proto: Any, data: bytes) -> Edition:
     if proto.syntax != "editions":
         return Edition.PROTO3 if proto.syntax == "proto3" else Edition.PROTO2
-    if proto.edition in tuple(Edition):
-        return Edition(proto.edition)
+    # From the bytes: an earlier google.protobuf drops an edition that it does not know.
+    numbers = packed_varints(data, _EDITION)
+    if numbers and numbers[-1] in tuple(Edition):
+        return Edition(numbers[-1])
     if proto.name.startswith("google/protobuf/"):
         return max(Edition)
-    raise CompileError(Mistake("its edition is not supported; the latest supported one is 2024", proto.name))
+    raise CompileError(Mistake("its edition is not supported; the latest supported one is 2026", proto.name))
 
 
 def _message(proto: Any, parent: Node) -> Message:
     message = Message(name=proto.name, parent=parent, options=_options(proto), is_map_entry=proto.options.map_entry)
+    message.visibility = _visibility(proto)
     message.oneofs = [Oneof(name=one.name, parent=message, options=_options(one)) for one in proto.oneof_decl]
     message.fields = [_field(one, message) for one in proto.field]
     message.messages = [_message(one, message) for one in proto.nested_type]
@@ -124,11 +131,22 @@ def _field(proto: Any, parent: Node) -> Field:
 
 
 def _enum(proto: Any, parent: Node) -> Enum:
-    enum = Enum(name=proto.name, parent=parent, options=_options(proto))
-    enum.values = [
-        EnumValue(name=one.name, parent=enum, number=one.number, options=_options(one)) for one in proto.value
-    ]
+    enum = Enum(name=proto.name, parent=parent, options=_options(proto), visibility=_visibility(proto))
+    enum.values = [_enum_value(one, enum) for one in proto.value]
     return enum
+
+
+def _enum_value(proto: Any, parent: Enum) -> EnumValue:
+    value = EnumValue(name=proto.name, parent=parent, number=proto.number, options=_options(proto))
+    if proto.HasField("options") and parent.file.edition >= Edition.E2026:
+        from orbit_net._rpc.codec.json.enum_options import enum_json_name  # noqa: PLC0415 - slow to import
+
+        value.json_name = enum_json_name(proto.options.SerializeToString())
+    return value
+
+
+def _visibility(proto: Any) -> str:
+    return "export" if proto.visibility == _VISIBILITY_EXPORT else ""
 
 
 def _service(proto: Any, parent: Node) -> Service:

@@ -1,8 +1,9 @@
-"""Checks the rules specific to ``.proto`` files that use Protobuf Editions: features, naming style and visibility."""
+"""Checks the rules of ``.proto`` files that use Protobuf Editions: features, names, limits and visibility."""
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.compiler.frontend.features import feature, is_closed, is_packable, own_feature
@@ -23,6 +24,7 @@ from orbit_net.compiler.frontend.tree import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from orbit_net.compiler.frontend.symbols import Symbols
     from orbit_net.compiler.frontend.tree import Node
 
 __all__ = ["check_edition_rules", "check_visibility", "lifetime_problem"]
@@ -35,12 +37,52 @@ _STYLES: Final[dict[type, tuple[str, re.Pattern[str]]]] = {
     **dict.fromkeys((File, Field, Oneof), _LOWER),
     EnumValue: _UPPER,
 }
+_ACCESSOR_PREFIXES: Final = ("has_", "get_", "set_", "clear_")
+_ACCESSOR_SUFFIX: Final = "_value"
+
+_MAX_FIELDS: Final = 1_500
+_MAX_ONEOFS: Final = 1_000
+_MAX_ONEOF_FIELDS: Final = 1_200
+_MAX_ENUM_VALUES: Final = 1_700
+"""The limits of ``PROTO_LIMITS2026``."""
 
 
-def check_edition_rules(node: Node) -> None:
+def check_edition_rules(node: Node, symbols: Symbols) -> None:
     """Record the errors of one declaration."""
     for problem in _problems(node):
         node.error(problem)
+    if node.file.edition < Edition.E2026:
+        return
+    if isinstance(node, Field | Oneof) and feature(node, "enforce_naming_style") == "STYLE2026":
+        _check_accessor_names(node, symbols)
+    elif isinstance(node, Enum):
+        _check_limit(node, len(node.values), _MAX_ENUM_VALUES, "values")
+    elif isinstance(node, Message):
+        _check_limit(node, len(node.fields), _MAX_FIELDS, "fields")
+        _check_limit(node, len(node.oneofs), _MAX_ONEOFS, "oneofs")
+        for oneof, count in Counter(field.oneof for field in node.fields if field.oneof).items():
+            _check_limit(oneof, count, _MAX_ONEOF_FIELDS, "fields")
+
+
+def _check_accessor_names(node: Field | Oneof, symbols: Symbols) -> None:
+    """Other languages' generators derive methods such as ``has_x`` from a field ``x``."""
+    remedy = "rename it, or set features.enforce_naming_style = STYLE2024"
+    if node.name == "descriptor":
+        node.error(f"the name descriptor collides with generated code; {remedy}")
+    message = node.extended if isinstance(node, Field) and node.extendee else node.parent
+    if message is None:
+        return
+    stems = {node.name.removesuffix(_ACCESSOR_SUFFIX), *map(node.name.removeprefix, _ACCESSOR_PREFIXES)}
+    for stem in sorted(stems - {node.name}):
+        other = symbols.nodes.get(f"{message.full_name}.{stem}")
+        if isinstance(other, Oneof) or (isinstance(other, Field) and other.extendee is None):
+            node.error(f"the name {node.name} collides with generated code for the {other.KIND} {stem}; {remedy}")
+
+
+def _check_limit(node: Node, count: int, limit: int, what: str) -> None:
+    if count > limit and feature(node, "enforce_proto_limits") == "PROTO_LIMITS2026":
+        remedy = "set features.enforce_proto_limits = LEGACY_NO_EXPLICIT_LIMITS to allow that"
+        node.error(f"the {node.KIND} {node.name} has more than {limit} {what}; {remedy}")
 
 
 def check_visibility(file: File) -> None:

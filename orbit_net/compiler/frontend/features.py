@@ -9,15 +9,16 @@ from orbit_net.compiler.frontend.tree import Edition, Enum, Field, Label, Node, 
 __all__ = ["feature", "is_closed", "is_delimited", "is_packable", "is_packed", "own_feature"]
 
 _FEATURES: Final = {
-    # The names of the values from 1 on, and the defaults of proto2, proto3, 2023 and 2024.
-    "field_presence": (("EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"), (1, 2, 1, 1)),
-    "enum_type": (("OPEN", "CLOSED"), (2, 1, 1, 1)),
-    "repeated_field_encoding": (("PACKED", "EXPANDED"), (2, 1, 1, 1)),
-    "utf8_validation": (("", "VERIFY", "NONE"), (3, 2, 2, 2)),
-    "message_encoding": (("LENGTH_PREFIXED", "DELIMITED"), (1, 1, 1, 1)),
-    "json_format": (("ALLOW", "LEGACY_BEST_EFFORT"), (2, 1, 1, 1)),
-    "enforce_naming_style": (("STYLE2024", "STYLE_LEGACY", "STYLE2026"), (2, 2, 2, 1)),
-    "default_symbol_visibility": (("EXPORT_ALL", "EXPORT_TOP_LEVEL", "LOCAL_ALL", "STRICT"), (1, 1, 1, 2)),
+    # The names of the values from 1 on, and the defaults of proto2, proto3, 2023, 2024 and 2026.
+    "field_presence": (("EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"), (1, 2, 1, 1, 1)),
+    "enum_type": (("OPEN", "CLOSED"), (2, 1, 1, 1, 1)),
+    "repeated_field_encoding": (("PACKED", "EXPANDED"), (2, 1, 1, 1, 1)),
+    "utf8_validation": (("", "VERIFY", "NONE"), (3, 2, 2, 2, 2)),
+    "message_encoding": (("LENGTH_PREFIXED", "DELIMITED"), (1, 1, 1, 1, 1)),
+    "json_format": (("ALLOW", "LEGACY_BEST_EFFORT"), (2, 1, 1, 1, 1)),
+    "enforce_naming_style": (("STYLE2024", "STYLE_LEGACY", "STYLE2026"), (2, 2, 2, 1, 3)),
+    "default_symbol_visibility": (("EXPORT_ALL", "EXPORT_TOP_LEVEL", "LOCAL_ALL", "STRICT"), (1, 1, 1, 2, 4)),
+    "enforce_proto_limits": (("LEGACY_NO_EXPLICIT_LIMITS", "PROTO_LIMITS2026"), (1, 1, 1, 1, 2)),
 }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.compiler.frontend.cursor import Cursor, ParseError
+from orbit_net.compiler.frontend.enum_json_names import json_name_in
 from orbit_net.compiler.frontend.features import feature, is_closed, is_delimited
 from orbit_net.compiler.frontend.tokens import is_identifier
 from orbit_net.compiler.frontend.tree import (
@@ -49,6 +50,9 @@ def interpret_options(file: File, scope: Scope) -> None:
             for statement in node.statements:
                 if any(part[0] == "(" for part in statement.parts) is custom:
                     _interpret(node, statement, scope)
+    for node in nodes:
+        if isinstance(node, EnumValue) and file.edition >= Edition.E2026:
+            node.json_name = json_name_in(node.options)
 
 
 def _interpret(node: Node, statement: OptionStatement, scope: Scope) -> None:

@@ -41,7 +41,7 @@ _MAX_DEPTH: Final = 31
 """Messages inside each other, as in protoc."""
 _SYNTAXES: Final = {
     "syntax": {"proto2": Edition.PROTO2, "proto3": Edition.PROTO3},
-    "edition": {"2023": Edition.E2023, "2024": Edition.E2024},
+    "edition": {"2023": Edition.E2023, "2024": Edition.E2024, "2026": Edition.E2026},
 }
 _SCALARS: Final = {kind.name.lower(): kind for kind in Type if kind not in (Type.MESSAGE, Type.ENUM)}
 _LABELS: Final = {label.name.lower(): label for label in Label}

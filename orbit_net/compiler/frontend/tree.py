@@ -47,6 +47,7 @@ class Edition(IntEnum):
     PROTO3 = 999
     E2023 = 1000
     E2024 = 1001
+    E2026 = 1002
 
 
 class Label(IntEnum):
@@ -228,6 +229,7 @@ class EnumValue(Node):
 
     number: int = 0
     number_at: int = 0
+    json_name: str | None = None
 
 
 @dataclass(eq=False, slots=True, kw_only=True, repr=False)

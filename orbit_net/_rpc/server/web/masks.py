@@ -79,7 +79,7 @@ def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...])
         if field.type == "enum":
             # The JSON reader skips an unknown name, and the mask would then clear the field.
             for each in inner.values() if isinstance(inner, dict) else inner if isinstance(inner, list) else [inner]:
-                if isinstance(each, str) and each not in schema.enums.get(field.target, ()):
+                if isinstance(each, str) and not schema.has_enum_value(field.target, each):
                     raise ParseError(f"{field.name}: {quoted(each)} is not a value of the enum {field.target}")
         yield ".".join((*outer, field.name))
 

@@ -158,7 +158,7 @@ def utf8(octets: str, subject: str) -> str:
 
 def read_value(schema: ApiSchema, field: Field, text: str) -> Any:
     """Return the JSON value of a single field in a URL. Raises :class:`ParseError`."""
-    if field.type == "enum" and text not in schema.enums.get(field.target, ()):
+    if field.type == "enum" and not schema.has_enum_value(field.target, text):
         # In a body an unknown name is ignored. Here that would silently drop a filter or address another resource.
         if not re.fullmatch(r"-?[0-9]{1,10}", text):
             raise ParseError(f"{field.name}: {text!r:.80} is not a value of the enum {field.target}")

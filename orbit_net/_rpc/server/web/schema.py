@@ -108,6 +108,8 @@ class ApiSchema:
     def __init__(self) -> None:
         self.comments: dict[str, str] = {}
         self.enums: dict[str, list[str]] = {}
+        """The names that JSON is written with."""
+        self._enum_names: dict[str, set[str]] = {}
         self._messages: dict[str, MessageDescriptor] = {}
         self._fields: dict[str, dict[str, Field]] = {}
 
@@ -123,13 +125,18 @@ class ApiSchema:
 
     def _declare(self, scope: str, messages: list[MessageDescriptor], enums: list[EnumDescriptor]) -> None:
         for enum in enums:
-            self.enums[scope + enum.name] = [value.name for value in enum.value]
+            self.enums[scope + enum.name] = list(dict.fromkeys(value.json_name for value in enum.value))
+            self._enum_names[scope + enum.name] = {name for one in enum.value for name in (one.name, one.json_name)}
         for message in messages:
             self._messages[scope + message.name] = message
             self._declare(f"{scope}{message.name}.", message.nested_type, message.enum_type)
 
     def __contains__(self, name: str) -> bool:
         return name in self._messages or name in self.enums
+
+    def has_enum_value(self, enum: str, name: str) -> bool:
+        """Return whether ``name`` is the name or the JSON name of a value of an enum."""
+        return name in self._enum_names.get(enum, ())
 
     def fields(self, message: str) -> list[Field]:
         """Return the fields of a message; none if it is unknown."""

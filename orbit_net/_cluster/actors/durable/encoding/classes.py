@@ -13,7 +13,6 @@ import inspect
 from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
-from importlib import import_module
 from types import MemberDescriptorType, UnionType
 from typing import TYPE_CHECKING, Annotated, Any, Final, NotRequired, get_args, get_origin, get_type_hints
 
@@ -36,6 +35,7 @@ from orbit_net._cluster.actors.durable.encoding.conversion import (
 )
 from orbit_net._cluster.actors.durable.encoding.message_fields import Parsed, without_dropped_names
 from orbit_net._cluster.actors.durable.encoding.tags import INLINE, is_reshaped, member_of, tag_of
+from orbit_net._rpc.codec.foreign import google_json_format
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -340,7 +340,7 @@ def of_message(kind: Any, *, stored: bool) -> Converter:
         names = [one.name for one in dataclasses.fields(kind) if not one.name.startswith("_")]
         _reject_stored_names(kind)
     else:
-        google = import_module("google.protobuf.json_format")
+        google = google_json_format()
         to_json, names = google.MessageToDict, []
 
         def from_json(value: Any, **options: bool) -> Any:

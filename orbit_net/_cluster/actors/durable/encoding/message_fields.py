@@ -19,6 +19,7 @@ it therefore copies or clears the marker too.
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from importlib import import_module
@@ -38,6 +39,8 @@ _MARKER_PREFIX: Final = b"\xfa\xe1\x09\x10"
 """That number with the wire type LEN, and a length of 16."""
 _PACKED: Final = "@type"
 """The key of a ``google.protobuf.Any``, whose content is not an object of its own."""
+_ZERO: Final = re.compile(r"(-?0+(\.0+)?([eE][-+]?\d+)?)?")
+"""The strings that parsing drops as the default of a field."""
 
 
 class Parsed(NamedTuple):
@@ -137,14 +140,25 @@ def without_dropped_names(stored: Any, known: Any) -> Any:
     if not (isinstance(stored, dict) and isinstance(known, dict)):
         return stored
     kept = {_spelling(name): one for name, one in known.items()}
+    kept_strings = {text for one in known.values() for text in _strings(one)}
 
     def replaced(name: str, one: Any) -> Any:
         if _spelling(name) in kept:
             return without_dropped_names(one, kept[_spelling(name)])
-        names = one.values() if isinstance(one, dict) else one if isinstance(one, list) else [one]
-        return [[None]] if any(isinstance(part, str) and part.isidentifier() for part in names) else one
+        return [[None]] if any(map(may_be_enum_value, _strings(one))) else one
+
+    def may_be_enum_value(text: str) -> bool:
+        # In edition 2026, its JSON name may be any text.
+        return text.isidentifier() or not (text in kept_strings or _ZERO.fullmatch(text))
 
     return {name: replaced(name, one) for name, one in stored.items()}
+
+
+def _strings(value: Any) -> list[str]:
+    """Return the strings in the JSON of a singular, repeated or map field."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    return [part for part in (value if isinstance(value, list) else [value]) if isinstance(part, str)]
 
 
 def _spelling(name: str) -> str:

@@ -288,4 +288,5 @@ def _enum(kind: Any) -> dict[str, Any]:
 
 
 def _proto_enum(kind: Any) -> dict[str, Any]:
-    return _members("proto enum", {getattr(member, "proto_name", None) or member.name: member.value for member in kind})
+    members = {getattr(member, "proto_name", None) or member.name: member.value for member in kind}
+    return _members("proto enum", members | getattr(kind, "__proto_json_names__", {}))  # those are what is stored

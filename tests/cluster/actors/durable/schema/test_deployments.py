@@ -564,8 +564,9 @@ def payment(*values):
     return make_dataclass("Payment", fields, bases=(betterproto2.Message,), eq=False, repr=False), kind
 
 
-async def test_old_code_rejects_a_new_value_of_a_protobuf_enum(deploy):
-    (new, kind), (old, _) = payment("NONE", "GIFT"), payment("NONE")
+@pytest.mark.parametrize("name", ["GIFT", "gift-card"], ids=["name", "JSON name"])
+async def test_old_code_rejects_a_new_value_of_a_protobuf_enum(deploy, name):
+    (new, kind), (old, _) = payment("NONE", name), payment("NONE")
     await run(await deploy(scripted(new)), lambda self: setattr(self.state, "kind", kind(1)))
     with pytest.raises(InvocationFailed, match=r"state\.kind: with this field"):
         await run(await deploy(scripted(old)), lambda self: self.state.kind)
