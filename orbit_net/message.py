@@ -8,6 +8,7 @@ Generated code imports this module, so its names and arguments never change. A g
     class Color(_pb.Enum):  # _pb.ClosedEnum for a closed enum
         __proto_name__ = "shop.Color"
         __proto_values__ = {"COLOR_UNSPECIFIED": 0, "COLOR_RED": 1}  # omitted if the names below are the same
+        __proto_json_names__ = {"red": 1}  # only for values with the option (pb.enumvalue.json)
         UNSPECIFIED = 0
         RED = 1
 
@@ -47,6 +48,7 @@ import betterproto2
 from betterproto2 import Casing, OutputFormat
 
 from orbit_net._rpc.codec import times
+from orbit_net._rpc.codec.classes.constructors import constructors
 from orbit_net._rpc.codec.classes.deferred import defer_dataclass
 from orbit_net._rpc.codec.classes.oneofs import enforce_oneofs
 from orbit_net._rpc.codec.codec import MessageCodec
@@ -231,12 +233,16 @@ class _ClassMetadata(betterproto2.ProtoClassMetadata):
     __objclass__ = betterproto2.Message
 
 
+@constructors("parse", "from_dict", "from_json")
 class Message(betterproto2.Message):
     """Base class of generated protobuf messages. Every conversion and copy uses the codec of orbit_net.
 
     A subclass passes the class keywords ``name``, its full protobuf name, and ``pool``, the message pool in which it is
     registered. A subclass that passes ``extends`` instead declares protobuf extensions of the named message, so that
     they can be converted to and from JSON.
+
+    ``parse``, ``from_dict`` and ``from_json`` return a new message. Called on a message that the program still holds,
+    they leave it unchanged and warn: with a :class:`RuntimeWarning` if it is empty, and else in the log.
     """
 
     if TYPE_CHECKING:  # betterproto2 evaluates the annotations of all bases in the module of the generated class

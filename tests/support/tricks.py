@@ -94,6 +94,7 @@ OWN_CLASSES = {
     "_cluster/actors/durable/definition.py",
     "_cluster/model/frozen.py",
     "_rpc/codec/generators/compilation.py",
+    "_rpc/codec/classes/constructors.py",
     "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",
     "_rpc/codec/classes/oneofs.py",
