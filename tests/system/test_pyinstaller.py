@@ -18,6 +18,7 @@ from generated.greeter import Hello, Reply
 from generated.greeter.services import GreeterBase, GreeterStub
 from orbit_net.client import Channel
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.orbit_rs import GrpcTransactionMessageSender, OrbitConnectionService, VoteRequest  # exported lazily
 from orbit_net.server import Server, WebSettings
 
 class Greeter(GreeterBase):

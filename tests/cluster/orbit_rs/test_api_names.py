@@ -1,5 +1,6 @@
 """The Orbit-RS names and signatures that this library accepts."""
 
+import pickle
 import re
 from pathlib import Path
 
@@ -162,3 +163,10 @@ def test_sender_ids_in_raft_messages_compare_equal_to_the_node_id_and_its_string
     ):
         assert [name == NODE, NODE == name, name != NODE, name == NodeId("n2")] == [True, True, False, False]  # noqa: SIM300
         assert (name, hash(name)) == ("default:n1", hash("default:n1"))
+
+
+def test_raft_requests_are_pickled_under_their_public_names():
+    for request in (orbit_rs.VoteRequest(1, "a", 2, 1), orbit_rs.AppendEntriesRequest(1, "a", 2, 1)):
+        data = pickle.dumps(request)
+        assert b"orbit_net.orbit_rs" in data
+        assert pickle.loads(data) == request
