@@ -192,6 +192,7 @@ _TYPICAL = {
 }
 _LARGE = {"1,000 rows": _relative("rows-1000", unit=" ms", per=1_000)}
 _BULK = {"64 KiB": _relative("pipelined-64kib"), "1 MiB": _relative("pipelined-1mib")}
+_START = {"CPU": _relative("start", ["cpu_ms"], " ms"), "elapsed": _relative("start", ["wall_ms"], " ms")}
 _WEB = {"one at a time": "one-string", "16 in flight": "string"}
 _CALLERS = {"1 caller": "one", "64 callers": "many"}
 
@@ -202,10 +203,11 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         on `grpc.aio`, with the same protos and protobuf in C. It builds each message from tuples and sets a timeout,
         but has no retries, metrics or checks of its input. One process serves all nodes.
 
-        The figures for `OpenStream` are per invocation, each of another actor. The targets of a Commit are on three
-        nodes.""",
+        The figures for `OpenStream` are per invocation, each of another actor. orbit_net's stream
+        [shares writes](../grpc/streams.md#when-a-message-is-sent). The targets of a Commit are on three nodes.""",
         {
             "`OpenStream`, 64 in flight": _relative("stream"),
+            "its invocations per second": _relative("stream", ["rate"], ""),
             "pooled `Check`, 64 callers": _relative("check"),
             "Prepare, 64 callers": _relative("prepare"),
             "Commit to 10": _relative("targets-10"),
@@ -228,6 +230,11 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         """The same programs send entries of 100 bytes. orbit_net's server is a real follower, with its log in memory.
         The grpcio server only parses the entries and appends them to a queue.""",
         {f"{size} entries": _relative(f"entries-{size}") for size in (64, 640)},
+    ),
+    "followers": (
+        "Heartbeats to many followers",
+        """The same programs send a Raft heartbeat to 40 nodes, each on its own connection.""",
+        {"heartbeat to 40": _relative("heartbeat")},
     ),
     "expected": (
         "Rates and latencies beside those of Orbit-RS",
@@ -478,7 +485,13 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         "Start-up",
         """A new process imports the library, opens a blocking channel and makes one call. The times exclude the
         start of the Python interpreter.""",
-        {title: _relative("start", [name], " ms") for title, name in (("CPU", "cpu_ms"), ("elapsed", "wall_ms"))},
+        _START,
+    ),
+    "start-pool": (
+        "Start-up with the pool",
+        """A new process imports the pool and a stub from `orbit_net.orbit_rs`, makes one health check, and closes the
+        pool. *grpcio* does the same with a channel of `grpc.aio`.""",
+        _START,
     ),
     "web-server": (
         "Serving JSON over HTTP/1.1",

@@ -101,6 +101,11 @@ SECTIONS = {
         has_protos=True,
     ),
     "entries": Section(("entries-64", "entries-640"), _TRANSPORTS, has_protos=True),
+    "followers": Section(
+        ("heartbeat",),
+        [replace(peer, server=f"{peer.server or peer.client}:MANY") for peer in _TRANSPORTS],
+        has_protos=True,
+    ),
     "expected": Section(("stream-1kb", "check", "one-check"), _TRANSPORTS, has_protos=True),
     "pool": Section(
         ("unary",),
@@ -199,6 +204,14 @@ SECTIONS = {
     ),
     "start": Section(
         ("start",), [Peer(name, f"start:{name.upper()}", "orbit") for name in ("grpcio", "orbit_net", "adapter")]
+    ),
+    "start-pool": Section(
+        ("start",),
+        [
+            Peer(label, f"start:{name}", "benchmarks.transports.grpcio_server")
+            for label, name in (("grpcio", "GRPCIO_HEALTH"), ("orbit_net", "POOL"))
+        ],
+        has_protos=True,
     ),
     "web-server": Section(
         ("one-string", "string"),

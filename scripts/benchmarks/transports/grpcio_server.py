@@ -9,6 +9,8 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -16,7 +18,7 @@ from orbit.consensus import consensus_pb2, consensus_pb2_grpc
 from orbit.shared import connection_pb2_grpc, health_pb2, health_pb2_grpc, messages_pb2, node_pb2
 from orbit.transactions import transaction_pb2, transaction_pb2_grpc
 
-from .load import ACTORS, NODES, Participant, echo
+from .load import ACTORS, MANY_NODES, NODES, Participant, echo
 
 _PARTICIPANTS = {("Account", f"account-{n}"): Participant(True) for n in range(ACTORS)}
 _STATUSES = {"orbit": 1}
@@ -93,10 +95,10 @@ class _Node(
 
 
 @asynccontextmanager
-async def serve() -> AsyncGenerator[str, None]:
+async def serve(nodes: int = NODES) -> AsyncGenerator[str, None]:
     ports = []
     async with AsyncExitStack() as stack:
-        for number in range(NODES):
+        for number in range(nodes):
             node, server = _Node(f"node-{number}"), grpc.aio.server()
             connection_pb2_grpc.add_ConnectionServiceServicer_to_server(node, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(node, server)
@@ -106,3 +108,6 @@ async def serve() -> AsyncGenerator[str, None]:
             await server.start()
             stack.push_async_callback(server.stop, None)
         yield ",".join(f"127.0.0.1:{port}" for port in ports)
+
+
+MANY = SimpleNamespace(serve=partial(serve, MANY_NODES))

@@ -16,6 +16,7 @@ from ..workloads import Figures, Meter, Workloads, check, repeat
 Call = Callable[[], Awaitable[None]]
 
 NODES = 4
+MANY_NODES = 40
 HOSTS = 3
 """The number of nodes that have actors. Actor ``n`` is on node ``n % HOSTS``."""
 ACTORS = 20_000

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle
+from types import SimpleNamespace
 
 from orbit_net import orbit_rs as api
 from orbit_net.proto.orbit import shared
@@ -15,10 +17,10 @@ from orbit_net.transactions import ParticipantRegistry, TransactionService
 
 from ..echo import Duplex
 from ..workloads import Workloads, check
-from .load import ACTORS, COMMAND, DATA, HOSTS, NODES, UNDO, Call, Participant, echo, workloads
+from .load import ACTORS, COMMAND, DATA, HOSTS, MANY_NODES, NODES, UNDO, Call, Participant, echo, workloads
 
 _ME = api.NodeId("client")
-_NODES = [api.NodeId(f"node-{n}") for n in range(NODES)]
+_NODES = [api.NodeId(f"node-{n}") for n in range(MANY_NODES)]
 _ACTORS = [api.AddressableReference("Account", api.StringKey(f"account-{n}")) for n in range(ACTORS)]
 _HOMES = dict(zip(_ACTORS, cycle(_NODES[:HOSTS])))
 _ONLY_FOLLOWS = api.RaftConfig(election_timeout=(3_000, 6_000), heartbeat_interval=1_000, tick=100)
@@ -37,13 +39,13 @@ class _Discarding:
 
 
 @asynccontextmanager
-async def serve() -> AsyncGenerator[str, None]:
+async def serve(nodes: int = NODES) -> AsyncGenerator[str, None]:
     registries = {node: ParticipantRegistry() for node in _NODES}
     for actor, node in _HOMES.items():
         registries[node].add(actor, Participant(_YES))
     addresses = []
     async with AsyncExitStack() as stack:
-        for node in _NODES:
+        for node in _NODES[:nodes]:
             follower = api.RaftConsensus(
                 node, [node, _ME], _ONLY_FOLLOWS, state_machine=_Discarding(), storage=MemoryStorage()
             )
@@ -59,6 +61,9 @@ async def serve() -> AsyncGenerator[str, None]:
             stack.callback(server.close)
             addresses += await server.listen("127.0.0.1:0")
         yield ",".join(addresses)
+
+
+MANY = SimpleNamespace(serve=partial(serve, MANY_NODES))
 
 
 @dataclass
@@ -78,6 +83,7 @@ class _Client:
     health: api.HealthServiceStub
     sender: api.GrpcTransactionMessageSender
     raft: api.GrpcRaftTransport
+    nodes: list[api.NodeId]
     last_index: int = 0
     shared = shared
 
@@ -120,17 +126,18 @@ class _Client:
         check(response.success, True)
 
     async def heartbeat(self) -> None:
-        responses = await self.raft.broadcast_heartbeat(_NODES, api.AppendEntriesRequest(1, _ME, 0, 0))
-        check(sum(response.success for response in responses), NODES)
+        responses = await self.raft.broadcast_heartbeat(self.nodes, api.AppendEntriesRequest(1, _ME, 0, 0))
+        check(sum(response.success for response in responses), len(self.nodes))
 
 
 @asynccontextmanager
 async def connect(address: str) -> AsyncGenerator[Workloads, None]:
-    addresses = dict(zip(_NODES, address.split(","), strict=True))
+    addresses = dict(zip(_NODES, address.split(","), strict=False))
     async with (
         api.ConnectionPool(api.TransportConfig()) as pool,
         api.GrpcTransactionMessageSender(_ME, _Resolver(addresses)) as sender,
         api.GrpcRaftTransport(_ME, addresses) as raft,
     ):
         channel = await pool.get_connection(addresses[_NODES[0]])
-        yield workloads(_Client(api.ConnectionServiceStub(channel), api.HealthServiceStub(channel), sender, raft))
+        stubs = api.ConnectionServiceStub(channel), api.HealthServiceStub(channel)
+        yield workloads(_Client(*stubs, sender, raft, list(addresses)))
