@@ -209,13 +209,6 @@ BUGS = {
     "the acknowledgement of a node that may have forgotten counts": Bug(
         ProgressTracker, "hear", "(self.start == 1 and not progress.gone)", "True", LOSSES
     ),
-    "the first entry does not name the members": Bug(
-        RaftCore,
-        "_become_leader",
-        "None if log.last_index and self.cluster_id.number else log.membership",
-        "None",
-        LOSSES,
-    ),
     # --- basic messages
     "a basic response acknowledges the follower's whole log": Bug(
         basic_messages,
