@@ -47,8 +47,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, d
 import betterproto2
 from betterproto2 import Casing, OutputFormat
 
+from orbit_net._base.constructors import constructors
 from orbit_net._rpc.codec import times
-from orbit_net._rpc.codec.classes.constructors import constructors
 from orbit_net._rpc.codec.classes.deferred import defer_dataclass
 from orbit_net._rpc.codec.classes.oneofs import enforce_oneofs
 from orbit_net._rpc.codec.codec import MessageCodec

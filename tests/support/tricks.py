@@ -87,6 +87,7 @@ PLACEHOLDERS = {
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
+    "_base/constructors.py",
     "_base/deprecation.py",
     "_base/moved.py",
     "_base/public.py",
@@ -94,7 +95,6 @@ OWN_CLASSES = {
     "_cluster/actors/durable/definition.py",
     "_cluster/model/frozen.py",
     "_rpc/codec/generators/compilation.py",
-    "_rpc/codec/classes/constructors.py",
     "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",
     "_rpc/codec/classes/oneofs.py",

@@ -8,8 +8,8 @@ a parser, or that derive a copy with ``order.from_dict(...)``.
 weakly: if that is gone by the time of the call, nobody can expect it to be filled.
 
 An empty instance gets a warning. One with content is more often just a way to reach its class, as in
-``order.from_json(order.to_json())``. That is logged once per class, so it cannot fail a program that turns warnings
-into errors.
+``order.from_json(order.to_json())``. That is logged once per class. So is the warning if the program has turned
+warnings into errors, because the call may be right.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 import warnings
 import weakref
+from contextlib import suppress
 from functools import wraps
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -52,8 +53,10 @@ def _with_warning(build: Callable[..., Any], message: Callable[[], object]) -> C
 def _report(message: object, method: str) -> None:
     cls = type(message)
     if not message:
-        warnings.warn(_NOT_FILLED % (method, cls.__name__, method), RuntimeWarning, stacklevel=3)
-    elif cls not in _logged:
+        with suppress(RuntimeWarning):
+            warnings.warn(_NOT_FILLED % (method, cls.__name__, method), RuntimeWarning, stacklevel=3)
+            return
+    if cls not in _logged:
         _logged.add(cls)
         _log.warning(_NOT_FILLED, method, cls.__name__, method, stacklevel=3)
 

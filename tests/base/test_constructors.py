@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from orbit_net._rpc.codec.classes import constructors
+from orbit_net._base import constructors
 from orbit_net.proto.orbit.shared import NodeIdProto
 
 pytestmark = pytest.mark.parametrize(
@@ -21,12 +21,14 @@ def test_call_on_a_held_empty_message_warns_at_the_caller_and_returns_a_new_one(
     assert warned[0].filename == __file__
 
 
-def test_call_on_a_message_with_content_is_logged_once(method, data, caplog):
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("namespace", ["n", ""])
+def test_call_is_logged_once_if_the_message_has_content_or_warnings_are_errors(method, data, namespace, caplog):
     constructors._logged.discard(NodeIdProto)
-    held = NodeIdProto(namespace="n")
+    held = NodeIdProto(namespace=namespace)
     assert [getattr(held, method)(data) for _ in range(2)] == [NodeIdProto(key="a")] * 2
     [record] = caplog.records
-    assert (held, record.pathname) == (NodeIdProto(namespace="n"), __file__)
+    assert (held, record.pathname) == (NodeIdProto(namespace=namespace), __file__)
     assert f"NodeIdProto.{method}()" in record.message
 
 
