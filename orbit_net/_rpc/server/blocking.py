@@ -33,7 +33,7 @@ Reply = TypeVar("Reply")
 _log: Final = logging.getLogger("orbit_net.server")
 
 _ASYNC_TYPE: Final = re.compile(
-    r"\b(Awaitable|Coroutine|Async(Iter|Gen))((ator|able|erator)?(Type)?\b|\w*\[)|\b(Future|Task)\[|\basyncio\."
+    r"\b(Awaitable|Coroutine|Async(Iter(ator|able)?(?![a-z])|Gen(erator)?(?![a-z])))|\b(Future|Task)\[|asyncio\."
 ).search
 """Return annotations of async results. A bare ``Task`` or ``AsyncGenerateResponse`` is more likely a message."""
 _BLOCKING_TYPE: Final = re.compile(r"\b(Iterator|Iterable|Generator|Sequence|list)\b").search

@@ -367,7 +367,8 @@ async def test_handler_reads_its_request_through_a_hook_after_sending_an_error()
     [
         ("AsyncGenerateResponse", False),
         ("shop.AsyncIterationsReply", False),
-        ("CoroutineStats", False),
+        ("AwaitableReply", True),
+        (asyncio.Future, True),
         ("types.CoroutineType", True),
         ("AsyncGenerator", True),
         ("AsyncGenOf[bytes]", True),
