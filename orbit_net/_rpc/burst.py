@@ -13,8 +13,10 @@ from typing import Final
 
 BUDGET: Final = 0.01
 """Seconds of user code after which the runtime gets the event loop. A health check needs about three such passes."""
-WAKING_PASSES: Final = 3
-"""Passes in which whatever is due gets to run: enough to read a request, run its handler and write the response."""
+CALL_PASSES: Final = 3
+"""Passes that a small call needs: to read its request, run its handler and write the response."""
+_AWAKE_PASSES: Final = 2 * CALL_PASSES + 1
+"""Passes within which a task that does not sleep runs again, even if it awaits tasks of its own."""
 _MAX_MESSAGES: Final = 64
 """Messages after which a task yields even if the clock has not advanced, as in virtual time."""
 MAX_SHARE: Final = 0.25
@@ -49,11 +51,16 @@ class RecurringTime:
         self._in_a_row = 1  # the first turn is short, so it has made no task late
         self._withheld = 0.0
 
+    @property
+    def passes_to_wait(self) -> int:
+        """The passes without a pause that would show the task of the last one to be asleep."""
+        return _AWAKE_PASSES - self._quiet_passes if self._last_pause else 0
+
     def of(self, seconds: float, now: float, passes: int = 1) -> float:
         """Record that other tasks took ``seconds`` of the last ``passes``, and return the time that earns a share."""
         is_pause = seconds > 2 * BUDGET  # the share of less delays no heartbeat by much
         self._quiet_passes = 0 if is_pause else self._quiet_passes + passes
-        if self._quiet_passes > WAKING_PASSES or now - seconds > self._recurs_until:
+        if self._quiet_passes > _AWAKE_PASSES or now - seconds > self._recurs_until:
             self._in_a_row = 0
             self._withheld = 0.0
         earning = self._count_pause(seconds) if is_pause else seconds

@@ -19,6 +19,7 @@ class Host:
     Attributes:
         blocks: The seconds for which its task holds the loop at a time.
         naps: The seconds for which that task then sleeps. With 0, it runs in every pass.
+        passes: How often it sleeps so, as a task does that awaits tasks of its own.
         slowdown: The factor by which its threads slow down all computation.
         memory: The share of the process's memory that it holds at the start.
         growth: The share that it adds each second, until the process is all but full.
@@ -26,6 +27,7 @@ class Host:
 
     blocks: float = 0.0
     naps: float = 0.0
+    passes: int = 1
     slowdown: float = 1.0
     memory: float = 0.1
     growth: float = 0.0
@@ -33,7 +35,8 @@ class Host:
     async def run(self):
         while self.blocks:
             compute(self.blocks)
-            await anyio.sleep(self.naps)
+            for _ in range(self.passes):
+                await anyio.sleep(self.naps)
 
     def process(self):
         began = anyio.current_time()

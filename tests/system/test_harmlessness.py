@@ -75,6 +75,13 @@ async def test_embedded_program_gives_the_same_results_in_about_the_same_time(an
     assert seconds <= (MAX_INTERRUPTED_SLOWDOWN if is_round_interrupted else MAX_SLOWDOWN) * plain_seconds
 
 
+async def test_uploads_get_their_share_beside_a_host_that_takes_several_passes_between_its_runs():
+    with load_control(True):
+        _, beside_polls = await run_embedded(Uploads, HOSTS["polls"])
+        _, seconds = await run_embedded(Uploads, replace(HOSTS["polls"], passes=6))
+    assert seconds <= beside_polls
+
+
 @pytest.mark.parametrize(("blocks", "period"), [(0.05, 0.1), (0.06, 0.1), (0.2, 0.3)])
 @pytest.mark.parametrize("program", [Uploads, Conversations])
 async def test_periodic_task_of_the_host_keeps_its_rate(program, blocks, period):

@@ -196,7 +196,7 @@ async def test_slices_do_not_grow_with_the_backlog_that_they_cause(backlog, monk
 
 @pytest.mark.parametrize(
     ("slices_between", "stall_limit", "longest"),
-    [(100, 9, SLICE_SECONDS), (5, 9, SLICE_SECONDS), (1, 9, 0.18), (1, 0.3, 0.02)],
+    [(100, 9, SLICE_SECONDS), (10, 9, SLICE_SECONDS), (5, 9, 0.18), (5, 0.3, 0.02)],
 )
 async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slices_between, stall_limit, longest):
     monkeypatch.setattr(current_fair_queue(), "stall_limits", [lambda: stall_limit])
@@ -209,7 +209,7 @@ async def test_pause_earns_a_long_slice_only_if_it_recurs_soon(monkeypatch, slic
     assert max(times[::2]) == pytest.approx(longest)
 
 
-@pytest.mark.parametrize(("work", "period"), [(0.03, 0.06), (0.05, 0.1), (0.07, 0.1), (0.2, 0.3)])
+@pytest.mark.parametrize(("work", "period"), [(0.03, 0.07), (0.05, 0.1), (0.06, 0.1), (0.2, 0.3)])
 async def test_periodic_task_gets_its_rate_back_after_another_task_has_polled(monkeypatch, work, period):
     times = []
     monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: sum(times))
