@@ -34,7 +34,7 @@ DURABLE_BUGS = {
         Storage, "is_current", "self._fresh > loads", "self._fresh > 0"
     ),
     "a re-entrant read ignores the lock": Bug(
-        DurableRunner, "run_reentrant", "and self._locks.lock is None", "", seed=64
+        DurableRunner, "run_reentrant", "and self._locks.lock is None", "", seed=12
     ),
     "an unknown outcome is reported as a failure": Bug(Storage, "_commit", "SAVE_IN_DOUBT", "SAVE_FAILED"),
     "a transaction commits after a failed call": Bug(Transaction, "verdict", "return self.failure", "return result"),
