@@ -44,7 +44,8 @@ def _with_warning(build: Callable[..., Any], message: Callable[[], object]) -> C
     @wraps(build)
     def build_and_warn(cls: type, /, *arguments: Any, **options: Any) -> Any:
         if (held := message()) is not None:
-            _report(held, build.__name__)
+            with suppress(AttributeError):  # it has no fields yet, as in __setstate__
+                _report(held, build.__name__)
         return build(cls, *arguments, **options)
 
     return build_and_warn

@@ -38,3 +38,8 @@ def test_call_on_the_class_or_on_a_temporary_message_does_not_warn(method, data,
     assert on_class(data) == on_temporary(data) == pickle.loads(pickle.dumps(on_class))(data) == NodeIdProto(key="a")
     chained = NodeIdProto().parse(b"\x0a\x01a")
     assert (chained.key, recwarn.list) == ("a", [])
+
+
+def test_call_on_a_message_without_fields_yet_works(method, data):
+    unpickled = NodeIdProto.__new__(NodeIdProto)
+    assert getattr(unpickled, method)(data) == NodeIdProto(key="a")
