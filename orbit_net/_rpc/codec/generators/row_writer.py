@@ -37,6 +37,8 @@ def row_writer_source(field: Field) -> Source | None:
     others = [one for one in fields if not _is_flat(one)]
     if not flat or len(fields) > _MAX_FIELDS or has_hooks(cls) or not all(map(_can_be_absent, others)):
         return None
+    if any(one.repeated and one.kind.type == "message" for one in others):
+        return None  # in a tree, the writer's frame would halve the depth that can be encoded
     source = Source()
     tag = repr(write(field.tag()))
     heads = source.constant("HEADS", lengths(field.tag()))

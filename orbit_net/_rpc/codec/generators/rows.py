@@ -136,7 +136,9 @@ def _repetitions(source: Source, field: Field) -> None:
         return
     # The copies share their values, so those must be immutable.
     is_flat = [f"message.{one.name} is None" for one in fields if one.kind.type == "message"]
-    with source.block(f"if {' and '.join(['row == previous', *is_flat])}:"):
+    # A NaN differs from every other one, but containers take it for equal to itself.
+    has_no_nan = [f"message.{one.name} == message.{one.name}" for one in fields if one.kind.type in ("float", "double")]
+    with source.block(f"if {' and '.join(['row == previous', *is_flat, *has_no_nan])}:"):
         source.lines("framed = data[position:stop]", "step = stop - position")
         with source.block("while data.startswith(framed, stop, end):"):
             source.line(f"copy = new({source.constant('Row', cls)})")

@@ -56,6 +56,8 @@ def _with_attribute_names(cls: Any, value: Any) -> Any:
     for key, inner in value.items():
         if (field := fields.get(key)) is None:
             renamed[key] = inner
+        elif own_field_name(cls, key) == field.name:  # the class's own from_dict may look for this key
+            renamed[key] = _field_with_attribute_names(field, inner)
         elif own_field_name(cls, field.name) != field.name:
             raise ValueError(f"betterproto2 cannot read the field {field.name} from JSON; use 'orbit-net gen'")
         else:

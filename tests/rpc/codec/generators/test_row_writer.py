@@ -124,3 +124,10 @@ def test_list_of_new_messages_has_the_attributes_that_the_constructor_sets():
     expected = [LogEntryProto(index=1, command="a"), LogEntryProto(index=2, command="b")]
     assert [list(vars(one).items()) for one in built] == [list(vars(one).items()) for one in expected]
     assert built[0].context is not built[1].context
+
+
+def test_rows_that_can_form_a_tree_are_left_to_the_general_encoder():
+    fields = [("name", str, pb.field(1, "string")), ("rows", list[Row], pb.field(2, "message", repeated=True))]
+    branch = dataclasses.make_dataclass("Branch", fields, bases=(pb.Message,))
+    with mock.patch.object(compilation, "_WARM_UP_ROWS", 0):
+        assert general_calls(page_of(branch), [branch("a")] * 30) == 30

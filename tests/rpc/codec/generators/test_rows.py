@@ -362,3 +362,14 @@ def test_elements_are_not_counted_where_the_schema_cannot_exceed_the_limit():
 def test_densest_input_that_is_not_counted_is_within_the_limit(cls, data):
     limit = next(limit for limit in range(33_000, 99_000, 10) if functions._size_within(limit, cls) >= len(data))
     compilation.counting_decoder_of(cls)(data, 0, len(data), functions.DEPTH, [iter([True] * limit)])
+
+
+def test_equal_rows_do_not_share_a_nan():
+    @dataclass(eq=False, repr=False)
+    class Sample(pb.Message):
+        value: float = pb.field(1, "double")
+
+    page = page_of(Sample)
+    data = bytes(page([Sample(float("nan"))] * 100))
+    with decoders(LOOP, page):
+        assert len({row.value for row in page.parse(data).rows}) == 100

@@ -128,3 +128,16 @@ def test_message_of_betterproto_1_is_written_as_protojson():
         "first": part,
         "number": 0,
     }
+
+
+def test_own_from_dict_gets_the_keys_as_they_were_sent():
+    @dataclasses.dataclass(eq=False, repr=False)
+    class User(betterproto2.Message):
+        user_id: str = betterproto2.field(1, "string")
+
+    class LowerCaseUser(User):
+        @classmethod
+        def from_dict(cls, value, **options):
+            return super().from_dict({"userId": value["userId"].lower()}, **options)
+
+    assert JsonCodec().decode(b'{"userId": "Ann"}', LowerCaseUser).user_id == "ann"
