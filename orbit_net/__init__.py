@@ -4,8 +4,10 @@ Start with :class:`orbit_net.client.Channel` and :class:`orbit_net.server.Server
 """
 
 import sys
+import typing
 from importlib.machinery import ModuleSpec
 
+from orbit_net._base import lazy
 from orbit_net._base.log.filter import filter_logs
 
 __version__ = "0.8.0"
@@ -22,6 +24,27 @@ class _MovedModules:
 
         return moved.spec_of(name)
 
+
+# A program that imports only orbit_rs may use these modules as attributes of the package.
+_WITH_ORBIT_RS = (
+    "client",
+    "codec",
+    "directory",
+    "errors",
+    "health",
+    "message",
+    "messaging",
+    "model",
+    "net",
+    "proto",
+    "raft",
+    "security",
+    "server",
+    "status",
+    "transactions",
+)
+if not typing.TYPE_CHECKING:
+    __getattr__ = lazy.lazy_exports(__name__, {}, submodules=_WITH_ORBIT_RS)[0]
 
 sys.meta_path.append(_MovedModules)
 filter_logs()

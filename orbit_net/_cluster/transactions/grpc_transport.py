@@ -40,8 +40,9 @@ from orbit_net._cluster.transactions.transport import (
     retry_table,
 )
 from orbit_net._rpc.client.interceptors import contained
+from orbit_net._rpc.client.pool.connection_pool import ConnectionPool
 from orbit_net._rpc.codec.generators.lists import new_messages
-from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
+from orbit_net.client import BreakerPolicy, TransportConfig
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError, TransactionRefused
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import (

@@ -39,6 +39,9 @@ PROTOBUF_FILES: Final = tuple(
 ORBIT_PACKAGES: Final = ("orbit.consensus", "orbit.node", "orbit.shared", "orbit.transactions")
 """The proto packages that applications can import. Their classes and their files are in ``orbit_net.proto``."""
 
+_BUNDLED_PACKAGES: Final = ("authpb", "etcdserverpb", "grpc.health.v1", "mvccpb")
+"""Further packages in ``orbit_net.proto`` whose types its own ``Any`` finds without an import."""
+
 FILES: Final = "_orbit_net_files"
 """The attribute of a message pool that lists the arguments of each :func:`orbit_net.message.register_files`."""
 
@@ -78,6 +81,9 @@ def find_type(any_class: Any, url: str, pool: MessagePool | None = None) -> Any:
         found = found or google_class(name)
         if not found and package in ORBIT_PACKAGES:
             found = _installed_type(package, name)
+        if not found and any_class.__module__.startswith("orbit_net.proto."):
+            bundled = next((one for one in _BUNDLED_PACKAGES if name.startswith(f"{one}.")), None)
+            found = bundled and _installed_type(bundled, name)
     if not found:
         raise UnknownTypeError(
             f"cannot unpack the unregistered type {quoted(url, 200)}; import the module that defines it"

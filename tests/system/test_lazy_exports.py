@@ -1,0 +1,39 @@
+"""A program cannot tell that a public module loads its names on first use. Each runs in a process of its own."""
+
+import pytest
+
+from support.programs import output_of
+
+pytestmark = [pytest.mark.once, pytest.mark.slow]
+
+
+def test_pydantic_finds_the_types_of_a_values_fields():
+    program = """
+from pydantic import TypeAdapter
+from orbit_net.orbit_rs import TransactionVote
+print(TypeAdapter(TransactionVote).dump_python(TransactionVote.yes())["kind"].name)
+"""
+    assert output_of(program) == ["YES"]
+
+
+def test_mock_does_not_outlive_its_patch_in_a_module_that_was_first_used_meanwhile():
+    program = """
+from unittest import mock
+from orbit_net import orbit_rs, raft
+with mock.patch("orbit_net.raft.GrpcRaftTransport") as transport, mock.patch("orbit_net.client.ConnectionPool"):
+    orbit_rs.GrpcRaftTransport, orbit_rs.GrpcTransactionMessageSender
+    print(raft.GrpcRaftTransport is transport)
+print(orbit_rs.GrpcRaftTransport is raft.GrpcRaftTransport is not transport)
+print(isinstance(orbit_rs.GrpcTransactionMessageSender(orbit_rs.NodeId("a"), None).pool, orbit_rs.ConnectionPool))
+"""
+    assert output_of(program) == ["True"] * 3
+
+
+def test_orbit_rs_brings_the_other_modules_and_their_message_types():
+    program = """
+import orbit_net.orbit_rs
+print(orbit_net.server.Server.__name__, hasattr(orbit_net, "sever"))
+from orbit_net.proto.google.protobuf import Any
+print(type(Any(type_url="type.googleapis.com/mvccpb.KeyValue").unpack()).__name__)
+"""
+    assert output_of(program) == ["Server", "False", "KeyValue"]
