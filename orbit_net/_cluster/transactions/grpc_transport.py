@@ -407,7 +407,7 @@ class GrpcTransactionMessageSender(Openable):
             level = logging.WARNING
         if _log.isEnabledFor(level):
             extra = {"message_type": kind, "nodes": len(nodes), **result.counts()}
-            _log.log(level, "broadcast %s to %d nodes: %s", kind, len(nodes), result, extra=extra)
+            _log.log(level, "broadcast %s to %d nodes: %s", kind, len(nodes), _summary(result), extra=extra)
 
     async def get_stats(self) -> PoolStats:
         """Return the statistics of the connection pool."""
@@ -556,6 +556,17 @@ class GrpcTransactionMessageSender(Openable):
 
     def __repr__(self) -> str:
         return f"<GrpcTransactionMessageSender of {self.node_id} over {self.pool!r}>"
+
+
+def _summary(result: BroadcastResult) -> str:
+    """Return the text of a result with each cause once, since a node that is down fails all its actors."""
+    by_cause: defaultdict[str, list[AddressableReference]] = defaultdict(list)
+    for target, error in result.failed.items():
+        by_cause[str(error)].append(target)
+    parts = [f"{len(result.succeeded)} of {len(result.deliveries)} delivered"]
+    for cause, (first, *others) in by_cause.items():
+        parts.append(f"{first} and {len(others)} more: {cause}" if others else f"{first}: {cause}")
+    return "; ".join(parts)
 
 
 def _without_first(policy: RetryPolicy) -> RetryPolicy | None:

@@ -387,6 +387,15 @@ async def test_send_timeout_is_propagated_as_the_call_deadline():
 
 
 @pytest.mark.usefixtures("virtual_time")
+async def test_broadcast_logs_a_cause_once_for_all_actors_of_a_node(caplog):
+    async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
+        gone = [AddressableReference("Account-gone", StringKey(str(key))) for key in range(50)]
+        await sender.broadcast_message([actor("a"), *gone], Commit(ID))
+    [warning] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert "1 of 51 delivered; Account-gone/0 and 49 more: " in warning
+    assert warning.count("no in-memory server listens") == 1
+
+
 async def test_broadcast_warns_once_for_each_kind_of_failure(caplog):
     async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
         some = await sender.broadcast_message([actor("a"), actor("gone")], Commit(ID))
