@@ -52,6 +52,10 @@ def can_host(info: NodeInfo, reference: AddressableReference, placement: Placeme
     )
 
 
+NO_WAIT: Final = "; this node is draining, and does not wait for a host"
+"""The end of the message of :func:`why_no_host` on such a node."""
+
+
 def why_no_host(reference: AddressableReference, nodes: Iterable[NodeInfo]) -> str:
     """Return the error message for an actor for which none of ``nodes`` is eligible."""
     text = f"no active node hosts the actor type of {reference}"

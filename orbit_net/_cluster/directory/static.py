@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
-from orbit_net._cluster.directory.placement import can_host, choose, why_no_host
+from orbit_net._cluster.directory.placement import NO_WAIT, can_host, choose, why_no_host
 from orbit_net._cluster.directory.subscribers import Subscribers
 from orbit_net.errors import AddressableNotFound, ConfigurationError, NodeNotFound
 from orbit_net.model import NodeStatus
@@ -159,11 +159,12 @@ class StaticNodeResolver:
         ]
 
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
-        error = AddressableNotFound(reason)
+        own = None if self._local is None else self._nodes.get(self._local)
+        is_stopping = own is not None and own.status is not NodeStatus.ACTIVE
+        error = AddressableNotFound(reason + NO_WAIT if is_stopping else reason)
         # The eligible nodes may return, as in a rolling restart. A node that is itself stopping does not wait for that,
         # or nodes that stop together would wait for each other.
-        own = None if self._local is None else self._nodes.get(self._local)
-        error.retryable = (own is None or own.status is NodeStatus.ACTIVE) and any(
+        error.retryable = not is_stopping and any(
             info.status is not NodeStatus.ACTIVE and can_host(_as_active(info), reference, self._placement)
             for info in self._nodes.values()
         )

@@ -704,6 +704,7 @@ async def test_late_handler_waits_for_no_host_when_all_nodes_and_their_directory
                     tasks.start_soon(stop, name)
         assert desk.results == [AddressableNotFound]
     assert caplog.text.count("raise drain.handlers") == 1
+    assert "does not wait for a host" in caplog.text
 
 
 @pytest.mark.parametrize("is_alone", [False, True])

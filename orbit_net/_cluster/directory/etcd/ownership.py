@@ -17,7 +17,7 @@ from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate, decode_offse
 from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, pairs_of, place, read_claims, release
 from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import watched_claim
-from orbit_net._cluster.directory.placement import can_host, choose, why_no_host
+from orbit_net._cluster.directory.placement import NO_WAIT, can_host, choose, why_no_host
 from orbit_net.errors import AddressableNotFound, RpcError
 from orbit_net.model import NodeStatus
 from orbit_net.proto.mvccpb import EventEventType, KeyValue
@@ -260,10 +260,10 @@ class Ownership:
         return owner, pair.lease
 
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
-        error = AddressableNotFound(reason)
+        is_stopping = self.status in (NodeStatus.DRAINING, NodeStatus.STOPPED)
+        error = AddressableNotFound(reason + NO_WAIT if is_stopping else reason)
         # After an etcd outage, a lookup can precede the nodes' registration. That is retryable only for a type that has
         # been hosted before. A stopping node does not wait, or nodes that stop together would wait for each other.
-        is_stopping = self.status in (NodeStatus.DRAINING, NodeStatus.STOPPED)
         error.retryable = not is_stopping and reference.addressable_type in self._members.types
         return error
 
