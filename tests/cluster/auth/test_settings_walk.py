@@ -372,3 +372,22 @@ async def test_adapters(site, outcome):
         (REFUSES, None, False, None, True),
     ]:
         assert await outcome(anyio.to_thread.run_sync, run_grpcio, *arguments) == expected
+
+
+@pytest.mark.parametrize(
+    ("hosts", "peers", "others", "warns"),
+    [
+        (("localhost", "127.0.0.1"), "ab", {}, True),
+        (("a", "orbit://default/b"), "ab", {}, True),
+        (("localhost", "orbit://default/a"), "ab", {}, False),
+        (("a",), "ab", {}, False),
+        (("localhost",), "a", {}, False),
+        (("localhost",), "ab", {"secrets": ["a secret of a cluster"]}, False),
+    ],
+)
+def test_node_with_peers_warns_of_a_certificate_that_does_not_name_it(tmp_path, hosts, peers, others, warns):
+    Authority().issue(hosts=hosts).write(tmp_path)
+    files = {"certificate": str(tmp_path / "node.crt"), "private_key": str(tmp_path / "node.key")}
+    addresses = {name: f"127.0.0.1:{port}" for port, name in enumerate(peers, 1)}
+    config = NodeConfig.load(environment={}, node=NODE, peers=addresses, security=files | others)
+    assert any("orbit://default/a" in text for text in unused_settings(config, serves_keyspace=False)) is warns

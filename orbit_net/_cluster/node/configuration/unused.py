@@ -10,10 +10,12 @@ import logging
 import re
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.auth.cluster_security import includes_loopback
+from orbit_net._cluster.auth.cluster_security import certifies, includes_loopback, node_uri
 from orbit_net._cluster.node.configuration.keys import KEYS
 from orbit_net._cluster.node.configuration.sources import DEFAULT
+from orbit_net._rpc.transport.security.credentials import own_names
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
+from orbit_net._rpc.transport.sockets.certificate import Certificate
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -81,6 +83,7 @@ def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[st
         yield "directory.protected needs [security]: the node will not start unless the program adds it"
     if config.security is not None:
         yield from _unused_security(config, config.security)
+        yield from _foreign_certificate(config, config.security)
 
 
 def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
@@ -97,6 +100,19 @@ def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[
         yield (
             "web.trusted_proxies names a proxy on this machine, whose clients all count as operators: "
             "set security.trust_loopback = false"
+        )
+
+
+def _foreign_certificate(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
+    """Describe a certificate that is the node's only means to authenticate, and does not name the node."""
+    has_peers = config.directory.kind == "etcd" or any(name != config.node_id.key for name in config.peers)
+    if not has_peers or security.tls is None or security.secret or security.identify or security.trusted:
+        return
+    names = own_names(security.tls)
+    if names is not None and not certifies(Certificate(b"", {"subjectAltName": names}), config.node_id):
+        yield (
+            "security.certificate does not name this node, so its peers will reject it and cannot reach its actors: "
+            f"use one with the URI {node_uri(config.node_id)}, or set security.secrets"
         )
 
 

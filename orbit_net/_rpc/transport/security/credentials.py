@@ -30,7 +30,13 @@ from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE, TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
-from orbit_net._rpc.transport.security.x509 import contains_der, issuer_expiry, layout_hint, validity_of
+from orbit_net._rpc.transport.security.x509 import (
+    alternative_names,
+    contains_der,
+    issuer_expiry,
+    layout_hint,
+    validity_of,
+)
 from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net.errors import ConfigurationError, ConnectError
 
@@ -199,6 +205,16 @@ def _read(source: Pem, what: str, seen: Seen | None) -> bytes:
             return opened.read()
     except OSError as error:
         raise ConfigurationError(f"the {what} {_name(source)} cannot be read: {error.strerror or error}") from error
+
+
+def own_names(config: TlsConfig) -> list[tuple[str, str]] | None:
+    """Return the DNS names and URIs of the configured certificate, or None if it is missing or cannot be read."""
+    if config.certificate is None:
+        return None
+    try:
+        return alternative_names(_narrow(_read(config.certificate, "certificate", None)))
+    except (ConfigurationError, ValueError):  # loading it reports that
+        return None
 
 
 @set_module("orbit_net.net")

@@ -16,6 +16,10 @@ _INTEGER: Final = 0x02
 _UTC_TIME: Final = 0x17
 _SEQUENCE: Final = 0x30
 _VERSION: Final = 0xA0
+_EXTENSIONS: Final = 0xA3
+_ALTERNATIVE_NAMES: Final = b"\x55\x1d\x11"
+"""The object identifier 2.5.29.17."""
+_KINDS_OF_NAME: Final = {0x82: "DNS", 0x86: "URI"}
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
 """A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
 _DAMAGED_LAYOUTS: Final = (
@@ -57,6 +61,22 @@ def validity_of(chain: bytes) -> tuple[datetime, datetime]:
     _serial, _algorithm, _issuer, validity, *_ = _signed_fields(leaf, _VERSION)
     start, end = _elements(validity.content)
     return _time(start), _time(end)
+
+
+def alternative_names(chain: bytes) -> list[tuple[str, str]]:
+    """Return the DNS names and URIs of the first certificate in PEM. Raises :class:`ValueError` if it is malformed."""
+    leaf, *_ = _blocks(chain, b"CERTIFICATE")
+    last = _signed_fields(leaf, _VERSION)[-1]
+    if last.tag != _EXTENSIONS:
+        return []
+    [extensions] = _elements(last.content)
+    for extension in _elements(extensions.content):
+        identifier, *_, value = _elements(extension.content)
+        if identifier.content == _ALTERNATIVE_NAMES:
+            [names] = _elements(value.content)
+            known = [name for name in _elements(names.content) if name.tag in _KINDS_OF_NAME]
+            return [(_KINDS_OF_NAME[name.tag], name.content.decode("latin-1")) for name in known]
+    return []
 
 
 def issuer_expiry(chain: bytes) -> datetime | None:
