@@ -44,7 +44,7 @@ def _with_warning(build: Callable[..., Any], message: Callable[[], object]) -> C
     @wraps(build)
     def build_and_warn(cls: type, /, *arguments: Any, **options: Any) -> Any:
         if (held := message()) is not None:
-            with suppress(AttributeError):  # it has no fields yet, as in __setstate__
+            with suppress(Exception):  # in __setstate__ it has no fields yet, and a subclass may have its own __bool__
                 _report(held, build.__name__)
         return build(cls, *arguments, **options)
 
