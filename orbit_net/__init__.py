@@ -26,23 +26,7 @@ class _MovedModules:
 
 
 # A program that imports only orbit_rs may use these modules as attributes of the package.
-_WITH_ORBIT_RS = (
-    "client",
-    "codec",
-    "directory",
-    "errors",
-    "health",
-    "message",
-    "messaging",
-    "model",
-    "net",
-    "proto",
-    "raft",
-    "security",
-    "server",
-    "status",
-    "transactions",
-)
+_WITH_ORBIT_RS = ("codec", "messaging", "net", "security", "server")
 if not typing.TYPE_CHECKING:
     __getattr__ = lazy.lazy_exports(__name__, {}, submodules=_WITH_ORBIT_RS)[0]
 

@@ -14,137 +14,80 @@ and :class:`AppendEntriesRequest`.
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
+from orbit_net._cluster.raft.orbit_rs_requests import AppendEntriesRequest, VoteRequest
+from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
+from orbit_net.directory import NodeResolver
+from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
+from orbit_net.health import ServingStatus
+from orbit_net.model import (
+    AddressableLease,
+    AddressableReference,
+    AddressableReferenceConverter,
+    Int32Key,
+    Int64Key,
+    InvocationReason,
+    InvocationReasonConverter,
+    Key,
+    KeyConverter,
+    NodeCapabilities,
+    NodeId,
+    NodeIdConverter,
+    NodeInfo,
+    NodeLease,
+    NodeStatus,
+    NodeStatusConverter,
+    NoKey,
+    StringKey,
+    TimestampConverter,
+)
+from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.raft import AppendEntriesResponse, RaftConfig, VoteResponse
+from orbit_net.transactions import (
+    Abort,
+    Acknowledge,
+    Commit,
+    Prepare,
+    QueryStatus,
+    StateKind,
+    StatusResponse,
+    TransactionId,
+    TransactionMessage,
+    TransactionMessageSender,
+    TransactionOperation,
+    TransactionState,
+    TransactionVote,
+    Vote,
+    VoteKind,
+)
 
+# Only the parts that do the work are loaded on first use, and from the modules that define them. Values and stubs are
+# not: pydantic looks their types up in the namespace, and a first use inside mock.patch would keep the mock.
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService, current_message
-    from orbit_net._cluster.raft.orbit_rs_requests import AppendEntriesRequest, VoteRequest
-    from orbit_net._cluster.transactions.convert import convert_message_to_proto
-    from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
-    from orbit_net.directory import NodeResolver
-    from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
-    from orbit_net.health import OrbitHealthService, ServingStatus
-    from orbit_net.model import (
-        AddressableLease,
-        AddressableReference,
-        AddressableReferenceConverter,
-        Int32Key,
-        Int64Key,
-        InvocationReason,
-        InvocationReasonConverter,
-        Key,
-        KeyConverter,
-        NodeCapabilities,
-        NodeId,
-        NodeIdConverter,
-        NodeInfo,
-        NodeLease,
-        NodeStatus,
-        NodeStatusConverter,
-        NoKey,
-        StringKey,
-        TimestampConverter,
-    )
-    from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-    from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
-    from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
-    from orbit_net.raft import (
-        AppendEntriesResponse,
-        GrpcRaftTransport,
-        RaftConfig,
-        RaftConsensus,
-        RaftTransport,
-        VoteResponse,
-        start_raft_server,
-    )
-    from orbit_net.transactions import (
-        Abort,
-        Acknowledge,
-        Commit,
-        GrpcTransactionMessageSender,
-        Prepare,
-        QueryStatus,
-        StateKind,
-        StatusResponse,
-        TransactionId,
-        TransactionMessage,
+    from orbit_net._cluster.node.health_service import OrbitHealthService
+    from orbit_net._cluster.raft.consensus import RaftConsensus
+    from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
+    from orbit_net._cluster.raft.service import start_raft_server
+    from orbit_net._cluster.raft.transport import RaftTransport
+    from orbit_net._cluster.transactions.convert import (
         TransactionMessageConverter,  # noqa: F401 - not public here, but programs may import it
-        TransactionMessageSender,
-        TransactionOperation,
-        TransactionState,
-        TransactionVote,
-        Vote,
-        VoteKind,
+        convert_message_to_proto,
     )
+    from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net._cluster.actors.routing.connection_service": ["OrbitConnectionService", "current_message"],
-            "orbit_net._cluster.raft.orbit_rs_requests": ["AppendEntriesRequest", "VoteRequest"],
-            "orbit_net._cluster.transactions.convert": ["convert_message_to_proto"],
-            "orbit_net.client": ["ConnectionPool", "PoolStats", "TransportConfig"],
-            "orbit_net.directory": ["NodeResolver"],
-            "orbit_net.errors": [
-                "ClusterError",
-                "ConfigurationError",
-                "InternalError",
-                "NetworkError",
-                "OrbitError",
-                "OrbitTimeout",
-            ],
-            "orbit_net.health": ["OrbitHealthService", "ServingStatus"],
-            "orbit_net.model": [
-                "AddressableLease",
-                "AddressableReference",
-                "AddressableReferenceConverter",
-                "Int32Key",
-                "Int64Key",
-                "InvocationReason",
-                "InvocationReasonConverter",
-                "Key",
-                "KeyConverter",
-                "NodeCapabilities",
-                "NodeId",
-                "NodeIdConverter",
-                "NodeInfo",
-                "NodeLease",
-                "NodeStatus",
-                "NodeStatusConverter",
-                "NoKey",
-                "StringKey",
-                "TimestampConverter",
-            ],
-            "orbit_net.proto.orbit.consensus.services": ["RaftConsensusStub"],
-            "orbit_net.proto.orbit.shared.services": ["ConnectionServiceStub", "HealthServiceStub"],
-            "orbit_net.proto.orbit.transactions.services": ["TransactionServiceStub"],
-            "orbit_net.raft": [
-                "AppendEntriesResponse",
-                "GrpcRaftTransport",
-                "RaftConfig",
-                "RaftConsensus",
-                "RaftTransport",
-                "VoteResponse",
-                "start_raft_server",
-            ],
-            "orbit_net.transactions": [
-                "Abort",
-                "Acknowledge",
-                "Commit",
-                "GrpcTransactionMessageSender",
-                "Prepare",
-                "QueryStatus",
-                "StateKind",
-                "StatusResponse",
-                "TransactionId",
-                "TransactionMessage",
-                "TransactionMessageConverter",
-                "TransactionMessageSender",
-                "TransactionOperation",
-                "TransactionState",
-                "TransactionVote",
-                "Vote",
-                "VoteKind",
-            ],
+            "orbit_net._cluster.node.health_service": ["OrbitHealthService"],
+            "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
+            "orbit_net._cluster.raft.grpc_transport": ["GrpcRaftTransport"],
+            "orbit_net._cluster.raft.service": ["start_raft_server"],
+            "orbit_net._cluster.raft.transport": ["RaftTransport"],
+            "orbit_net._cluster.transactions.convert": ["convert_message_to_proto", "TransactionMessageConverter"],
+            "orbit_net._cluster.transactions.grpc_transport": ["GrpcTransactionMessageSender"],
         },
     )
 

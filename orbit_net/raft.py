@@ -7,9 +7,26 @@
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
+from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
+from orbit_net._cluster.raft.core.membership import Membership
+from orbit_net._cluster.raft.core.messages import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    CoreStatus,
+    Entry,
+    HardState,
+    InstallSnapshot,
+    Message,
+    ReadState,
+    Ready,
+    Role,
+    Snapshot,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
     from orbit_net._cluster.raft.commands import (
         CoordinatorAssignment,
         ElectLeader,
@@ -24,23 +41,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.consensus import RaftConsensus
     from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
     from orbit_net._cluster.raft.core.log import RaftLog
-    from orbit_net._cluster.raft.core.membership import Membership
-    from orbit_net._cluster.raft.core.messages import (
-        AppendEntriesRequest,
-        AppendEntriesResponse,
-        CoreStatus,
-        Entry,
-        HardState,
-        InstallSnapshot,
-        Message,
-        ReadState,
-        Ready,
-        Role,
-        Snapshot,
-        TimeoutNow,
-        VoteRequest,
-        VoteResponse,
-    )
     from orbit_net._cluster.raft.core.raft import RaftCore
     from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
     from orbit_net._cluster.raft.keyvalue import KeyValueStore, ReplicatedKeyValue
@@ -54,7 +54,6 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.feature_settings": ["CoreConfig", "RaftConfig"],
             "orbit_net._cluster.raft.commands": [
                 "CoordinatorAssignment",
                 "ElectLeader",
@@ -69,23 +68,6 @@ else:
             "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
             "orbit_net._cluster.raft.copy_on_write": ["CopyOnWriteDict"],
             "orbit_net._cluster.raft.core.log": ["RaftLog"],
-            "orbit_net._cluster.raft.core.membership": ["Membership"],
-            "orbit_net._cluster.raft.core.messages": [
-                "AppendEntriesRequest",
-                "AppendEntriesResponse",
-                "CoreStatus",
-                "Entry",
-                "HardState",
-                "InstallSnapshot",
-                "Message",
-                "ReadState",
-                "Ready",
-                "Role",
-                "Snapshot",
-                "TimeoutNow",
-                "VoteRequest",
-                "VoteResponse",
-            ],
             "orbit_net._cluster.raft.core.raft": ["RaftCore"],
             "orbit_net._cluster.raft.grpc_transport": ["GrpcRaftTransport"],
             "orbit_net._cluster.raft.keyvalue": ["KeyValueStore", "ReplicatedKeyValue"],

@@ -3,9 +3,34 @@
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
+from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    ActorState,
+    Commit,
+    Prepare,
+    QueryStatus,
+    Read,
+    StateKind,
+    StatusResponse,
+    TransactionMessage,
+    TransactionOperation,
+    TransactionState,
+    TransactionVote,
+    Vote,
+    VoteKind,
+)
+from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
+from orbit_net._cluster.transactions.transport import (
+    BroadcastResult,
+    Delivery,
+    TransactionMessageSender,
+    coordinator_of,
+    retry_table,
+)
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
     from orbit_net._cluster.transactions.behaviour import (
         Behaviour,
         ParticipantRegistry,
@@ -29,23 +54,6 @@ if TYPE_CHECKING:
     )
     from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
     from orbit_net._cluster.transactions.core.history import ParticipantState, Standing
-    from orbit_net._cluster.transactions.core.messages import (
-        Abort,
-        Acknowledge,
-        ActorState,
-        Commit,
-        Prepare,
-        QueryStatus,
-        Read,
-        StateKind,
-        StatusResponse,
-        TransactionMessage,
-        TransactionOperation,
-        TransactionState,
-        TransactionVote,
-        Vote,
-        VoteKind,
-    )
     from orbit_net._cluster.transactions.core.participant import ParticipantCore
     from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions
     from orbit_net._cluster.transactions.core.transaction import Phase
@@ -55,19 +63,10 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.node import TransactionNode
     from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
     from orbit_net._cluster.transactions.service import TransactionService
-    from orbit_net._cluster.transactions.transaction_id import TransactionId, as_text
-    from orbit_net._cluster.transactions.transport import (
-        BroadcastResult,
-        Delivery,
-        TransactionMessageSender,
-        coordinator_of,
-        retry_table,
-    )
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.feature_settings": ["ParticipantConfig", "TransactionConfig"],
             "orbit_net._cluster.transactions.behaviour": [
                 "Behaviour",
                 "ParticipantRegistry",
@@ -91,23 +90,6 @@ else:
             ],
             "orbit_net._cluster.transactions.core.coordinator": ["CoordinatorCore"],
             "orbit_net._cluster.transactions.core.history": ["ParticipantState", "Standing"],
-            "orbit_net._cluster.transactions.core.messages": [
-                "Abort",
-                "Acknowledge",
-                "ActorState",
-                "Commit",
-                "Prepare",
-                "QueryStatus",
-                "Read",
-                "StateKind",
-                "StatusResponse",
-                "TransactionMessage",
-                "TransactionOperation",
-                "TransactionState",
-                "TransactionVote",
-                "Vote",
-                "VoteKind",
-            ],
             "orbit_net._cluster.transactions.core.participant": ["ParticipantCore"],
             "orbit_net._cluster.transactions.core.records": ["Stored", "StoredDecisions"],
             "orbit_net._cluster.transactions.core.transaction": ["Phase"],
@@ -117,14 +99,6 @@ else:
             "orbit_net._cluster.transactions.node": ["TransactionNode"],
             "orbit_net._cluster.transactions.participants": ["DurableParticipant", "DurableParticipants"],
             "orbit_net._cluster.transactions.service": ["TransactionService"],
-            "orbit_net._cluster.transactions.transaction_id": ["TransactionId", "as_text"],
-            "orbit_net._cluster.transactions.transport": [
-                "BroadcastResult",
-                "Delivery",
-                "TransactionMessageSender",
-                "coordinator_of",
-                "retry_table",
-            ],
         },
     )
 

@@ -124,7 +124,10 @@ def test_importing_a_node_loads_no_optional_dependency():
 @pytest.mark.parametrize(
     ("names", "others"),
     [
-        ("ConnectionPool, HealthServiceStub", ["orbit_net._cluster.raft", "orbit_net._cluster.transactions"]),
+        (
+            "ConnectionPool, HealthServiceStub",
+            [f"orbit_net._cluster.{name}.grpc_transport" for name in ("raft", "transactions")],
+        ),
         ("ConnectionServiceStub, GrpcRaftTransport, GrpcTransactionMessageSender, NodeResolver, VoteRequest", []),
     ],
     ids=["pool", "senders"],

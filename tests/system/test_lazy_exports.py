@@ -29,11 +29,23 @@ print(isinstance(orbit_rs.GrpcTransactionMessageSender(orbit_rs.NodeId("a"), Non
     assert output_of(program) == ["True"] * 3
 
 
+def test_values_and_stubs_do_not_depend_on_the_patches_at_their_first_use():
+    program = """
+import pickle, sys
+from unittest import mock
+from orbit_net import orbit_rs
+with mock.patch.dict(sys.modules), mock.patch("orbit_net.proto.orbit.shared.services.HealthServiceStub"):
+    node, _ = orbit_rs.NodeId("a"), orbit_rs.HealthServiceStub
+print(pickle.loads(pickle.dumps(node)) == node, orbit_rs.HealthServiceStub.__name__)
+"""
+    assert output_of(program) == ["True", "HealthServiceStub"]
+
+
 def test_orbit_rs_brings_the_other_modules_and_their_message_types():
     program = """
 import orbit_net.orbit_rs
-print(orbit_net.server.Server.__name__, hasattr(orbit_net, "sever"))
+print(orbit_net.security.ClusterSecret.__name__, hasattr(orbit_net, "sever"))
 from orbit_net.proto.google.protobuf import Any
 print(type(Any(type_url="type.googleapis.com/mvccpb.KeyValue").unpack()).__name__)
 """
-    assert output_of(program) == ["Server", "False", "KeyValue"]
+    assert output_of(program) == ["ClusterSecret", "False", "KeyValue"]
