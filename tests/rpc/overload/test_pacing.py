@@ -369,8 +369,8 @@ async def test_goodput_holds_if_handlers_compute_after_a_longer_await(connection
 
     async with callers(connections, streams=100) as calls:
         turns = cycle(calls)
-        statuses = await offer(lambda: next(turns)(work, timeout=1), 2 / cost, 8, warm_up=4)
-    assert statuses[Status.OK] > 0.7 * 4 / cost
+        statuses = await offer(lambda: next(turns)(work, timeout=1), 2 / cost, 16, warm_up=4)
+    assert statuses[Status.OK] > 0.7 * 12 / cost
 
 
 async def test_goodput_holds_if_clients_cancel_before_the_deadline_that_the_server_knows():
