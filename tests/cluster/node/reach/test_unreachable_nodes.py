@@ -1,6 +1,7 @@
 """Nodes that cannot be reached or keep crashing, and healthy ones that may look so."""
 
 import logging
+import time
 from functools import partial
 from types import SimpleNamespace
 
@@ -28,7 +29,8 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.posix("loopback m
 @pytest.fixture
 def status_of(monkeypatch):
     """Return the result of ``orbit-net status``, from a machine that can reach all nodes."""
-    monkeypatch.setattr("orbit_net._cluster.node.operator_service.time", SimpleNamespace(monotonic=anyio.current_time))
+    clocks = SimpleNamespace(monotonic=anyio.current_time, time=time.time)
+    monkeypatch.setattr("orbit_net._cluster.node.operator_service.time", clocks)
     return lambda cluster, name: status._ask([cluster.address(name)], ConnectionOptions(plaintext=True), 0, 3.0)
 
 
