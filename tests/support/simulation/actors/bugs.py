@@ -71,7 +71,7 @@ BUGS = {
     ),
     "an actor is run by what is remembered": Bug(InvocationRouter, "may_activate", "not self._lookup.leased and", ""),
     "an actor is given away that somebody has": Bug(
-        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])", seed=4
+        ownership, "place", "_unchanged(expected)", "_unchanged(expected[len(assignments) :])", seed=7
     ),
     # --- deactivation
     "the place is given up before the last write": Bug(
