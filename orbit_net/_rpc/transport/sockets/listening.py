@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class ListeningSocket:
-    """Waits for the connections of ``raw``, for one task at a time. Not for a Proactor loop."""
+    """Waits for the connections of ``raw``, for one task at a time."""
 
     __slots__ = ("_is_watched", "_loop", "_number", "raw")
 
@@ -34,7 +34,12 @@ class ListeningSocket:
             await anyio.wait_readable(self.raw)
             return
         readable = wakeups(self._loop)()
-        self._loop.add_reader(self._number, readable.set)
+        try:
+            self._loop.add_reader(self._number, readable.set)
+        except NotImplementedError:  # a Proactor loop on which overlapped I/O is not available
+            self._loop = None
+            await anyio.wait_readable(self.raw)
+            return
         self._is_watched = True
         try:
             await readable.wait()
