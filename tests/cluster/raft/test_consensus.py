@@ -2,7 +2,7 @@
 
 import errno
 import json
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 
 import anyio
@@ -151,9 +151,14 @@ async def test_cluster_keeps_committing_after_a_join_and_removal_of_its_leader()
             await leader.consensus.remove_node(NodeId("z"))
         await leader.consensus.propose(NodeLeave(leader.consensus.node_id))
         await until(lambda: not leader.consensus.is_leader())
-        other = await cluster.leader()
+        for _ in range(10):  # the three campaign together, and a later candidate may depose the first winner
+            other = await cluster.leader()
+            with suppress(NotLeader, ProposalDropped):
+                await other.kv.put("x", 1)
+                break
+        else:
+            pytest.fail("no leader has committed")
         assert len(other.consensus.get_cluster_nodes()) == 3
-        await other.kv.put("x", 1)
 
 
 async def test_transfer_leadership_makes_the_leader_step_down():
