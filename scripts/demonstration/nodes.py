@@ -58,12 +58,12 @@ class Nodes:
     """The node processes and a channel to each. ``endpoint`` is etcd's address, if etcd is the directory."""
 
     def __init__(self, folder: Path, endpoint: str | None = None) -> None:
-        self.targets = dict(zip(LOOPS, _free_addresses(len(LOOPS)), strict=True))
+        self._stack = AsyncExitStack()
+        self.targets = dict(zip(LOOPS, _free_addresses(len(LOOPS), self._stack), strict=True))
         self.has_etcd = endpoint is not None
         self._folder = folder
         self._processes = Processes()
         self._channels = {name: new_channel(target) for name, target in self.targets.items()}
-        self._stack = AsyncExitStack()
         shutil.copy(Path(__file__).with_name("shop.py"), folder)
         peers = "\n".join(f'{name} = "{target}"' for name, target in self.targets.items())
         directory = 'kind = "raft"' if endpoint is None else f'kind = "etcd"\nendpoints = ["{endpoint}"]'
@@ -136,10 +136,12 @@ class Nodes:
             raise DemoError(f"node {name} exited after SIGTERM with status {code}")
 
 
-def _free_addresses(count: int) -> list[str]:
+def _free_addresses(count: int, claims: AsyncExitStack) -> list[str]:
     """Return addresses that nothing listens on.
 
-    The ports are below the ephemeral range, so that no outgoing connection takes one while its node restarts.
+    The ports are below the ephemeral range, so that no outgoing connection takes one while its node restarts. The
+    nodes listen only seconds later, so the next port stays bound until ``claims`` closes. That keeps another demo from
+    choosing the same ones, and calling these nodes.
     """
     for first in (7001, *random.sample(range(10_001, 30_000, 10), 100)):
         ports = range(first, first + count)
@@ -147,6 +149,7 @@ def _free_addresses(count: int) -> list[str]:
             try:
                 for port in ports:
                     stack.enter_context(closing(socket.create_server(("127.0.0.1", port))))
+                claims.enter_context(closing(socket.create_server(("127.0.0.1", first + count))))
             except OSError:
                 continue
         return [f"127.0.0.1:{port}" for port in ports]
