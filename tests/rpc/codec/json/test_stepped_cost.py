@@ -68,7 +68,8 @@ def test_window_beyond_the_end_of_an_array_gives_the_plain_outcome(end):
 
     for count in range(3_000, 3_004):
         text = "[[" + ",".join(["1"] * count) + end + ",[1,1,1],1,1]"
-        assert outcome(lambda text: drain(Scanner(CountingDecoder(), text).steps()), text) == outcome(json.loads, text)
+        plain = outcome(json.JSONDecoder().decode, text)  # PyPy's json.loads has another parser, with other texts
+        assert outcome(lambda text: drain(Scanner(CountingDecoder(), text).steps()), text) == plain
 
 
 @pytest.fixture
