@@ -42,6 +42,8 @@ def peer_credentials(raw: socket.socket | None) -> PeerCredentials:
 
 
 def _of_linux(raw: socket.socket) -> PeerCredentials:
+    if not hasattr(socket, "SO_PEERCRED"):  # PyPy lacks it, and its value depends on the processor
+        return PeerCredentials()
     pid, uid, gid = _UCRED.unpack(raw.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     if uid == _NO_ID:
         return PeerCredentials()

@@ -17,7 +17,8 @@ from orbit_net.server import Server, current_call
 from support.echo import Echo, EchoStub, RawCodec
 
 pytestmark = [pytest.mark.anyio, pytest.mark.posix("Unix sockets")]
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the rules of Linux")
+has_option = sys.platform == "linux" and hasattr(socket, "SO_PEERCRED")
+on_linux = pytest.mark.skipif(not has_option, reason="not applicable: the rules of Linux, except on PyPy")
 
 UNKNOWN = (None, None, None)
 CLIENT = """
@@ -68,6 +69,14 @@ async def test_handler_of_a_web_call_has_the_process_of_its_caller(socket_folder
         await server.listen(f"unix:{socket_folder}/s")
         done = await anyio.run_process([sys.executable, "-c", CLIENT, f"{socket_folder}/s"])
     assert service.peer.pid == int(done.stdout) != os.getpid()
+
+
+def test_ids_are_unknown_if_python_lacks_the_option_of_linux(monkeypatch):
+    monkeypatch.setattr(module, "sys", SimpleNamespace(platform="linux"))
+    monkeypatch.delattr(socket, "SO_PEERCRED", raising=False)
+    one, other = socket.socketpair(socket.AF_UNIX)
+    with one, other:
+        assert peer_credentials(one) == UNKNOWN
 
 
 def test_ids_change_neither_the_comparison_nor_the_text_of_a_peer():
