@@ -5,7 +5,7 @@ was written for betterproto would go on with an empty one. Filling it would chan
 a parser, or that derive a copy with ``order.from_dict(...)``.
 
 ``Order().parse(data)`` is right with both libraries and must not warn. The bound method therefore holds its instance
-weakly: if that is gone by the time of the call, nobody can expect it to be filled.
+weakly: an instance that has been collected before the call was a temporary, which the program cannot read.
 
 An empty instance gets a warning. One with content is more often just a way to reach its class, as in
 ``order.from_json(order.to_json())``. That is logged once per class. So is the warning if the program has turned
