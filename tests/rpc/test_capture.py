@@ -105,6 +105,34 @@ async def test_concurrent_unary_calls_that_share_a_request_each_send_their_own_c
             received.clear()
 
 
+async def test_repeated_call_keeps_what_a_hook_has_changed_in_its_request():
+    received = []
+
+    async def handle(stream):
+        received.append((await stream.recv_message()).data)
+        if len(received) % 3:
+            stream.abort(Status.UNAVAILABLE)
+        await stream.send_message(Block())
+
+    async def three_times(call, proceed):
+        for _ in range(3):
+            await proceed(call)
+            await call.wait_for_status()
+
+    async def stamp(message):
+        message.data += b"x"
+        return message
+
+    async def stamping(call, proceed):
+        call.on_send(stamp)
+        await proceed(call)
+
+    async with serving(handle, Cardinality.UNARY_UNARY, client=[three_times, stamping]) as channel:
+        for _ in range(2):  # while connecting, and once connected
+            await Stub(channel)._unary_unary("/test.Capture/Run", Block(), Block)
+    assert received == [b"x", b"xx", b"xxx"] * 2
+
+
 def upload(messages, **options):
     peer = Peer()
     with peer.serving() as port, sync.Channel(f"127.0.0.1:{port}", **options) as channel:
