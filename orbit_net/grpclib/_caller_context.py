@@ -1,7 +1,8 @@
 """Runs the handlers of a ``ChannelFor`` with the context variables of their callers.
 
 grpclib's in-memory transport starts a handler from a callback that the calling task has scheduled. So the handler gets
-a copy of that task's context, and tests rely on it to pass values to their services.
+a copy of that task's context, and tests rely on it to pass values to their services. A variable that the caller has not
+set keeps the value that it had when the ``ChannelFor`` was opened, for example in a fixture.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ class CallerContexts:
 
     def __init__(self) -> None:
         self.pending: dict[Caller, Context] = {}
+        self._opener = copy_context()
 
     def take(self, served: ServerStream[Any, Any]) -> Context | None:
         """Return the context of the client's call that has the same HTTP/2 stream as ``served``."""
@@ -29,7 +31,10 @@ class CallerContexts:
             stream: Any = caller.call.stream
             # A stream of an earlier connection may have the same ID, but has failed.
             if stream is not None and stream.failure is None and stream.id == stream_id:
-                return self.pending.pop(caller)
+                context = self._opener.copy()
+                for variable, value in self.pending.pop(caller).items():
+                    context.run(variable.set, value)
+                return context
         return None
 
 

@@ -157,13 +157,20 @@ class TranslatedStream(grpclib.client.Stream[Any, Any]):
                 raise self._raised_now(error) from error.__cause__
 
     async def cancel(self) -> None:
-        """Cancel the call if it is open. The exit then raises nothing, but does raise the error of an earlier end."""
+        """Cancel the call. The exit then raises nothing, but does raise the error of an earlier end."""
         native = self._native
-        if self._is_in_block and (native._call.ended or native.answered):
+        if self._is_in_block and self._has_failed():
             native._context.timers.check_home("a call")
             return
         self._cancel_done = True
         await native.cancel()
+
+    def _has_failed(self) -> bool:
+        """Return whether the call has ended with an error. After OK, only a cancellation makes its senders fail."""
+        call = self._native._call
+        if call.failure is None and call.stream is not None and self._native.answered:
+            return not _is_ok(call.stream)
+        return call.ended
 
     def __aiter__(self) -> Self:
         aiter(self._native)

@@ -1,4 +1,4 @@
-"""One unary method with raw bytes, for channels and servers with grpclib's API."""
+"""One method with raw bytes, for channels and servers with grpclib's API."""
 
 from grpclib.client import UnaryUnaryMethod
 from grpclib.const import Cardinality, Handler
@@ -9,11 +9,12 @@ from support.failing_peer import PATH
 class Service:
     """Serves the method with ``handler``."""
 
-    def __init__(self, handler):
+    def __init__(self, handler, cardinality=Cardinality.UNARY_UNARY):
+        self._cardinality = cardinality
         self._handler = handler
 
     def __mapping__(self):
-        return {PATH: Handler(self._handler, Cardinality.UNARY_UNARY, bytes, bytes)}
+        return {PATH: Handler(self._handler, self._cardinality, bytes, bytes)}
 
 
 async def echo(stream):

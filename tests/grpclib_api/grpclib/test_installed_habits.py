@@ -12,7 +12,7 @@ import grpclib.server
 import grpclib.testing
 import pytest
 from grpclib.const import Cardinality, Status
-from grpclib.exceptions import GRPCError
+from grpclib.exceptions import GRPCError, StreamTerminatedError
 
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib import _installed, client
@@ -67,6 +67,34 @@ async def test_cancel_after_an_unread_error_status_keeps_it_for_the_exit(api):
                 await turns(20)
                 with suppress(Exception):
                     await stream.cancel()
+
+
+@pytest.mark.parametrize("reads_status", [False, True])
+async def test_cancel_after_ok_stops_the_senders(reads_status):
+    async with _installed.ChannelFor([Service(echo, Cardinality.STREAM_STREAM)], RawCodec()) as channel:
+        async with channel.request(PATH, Cardinality.STREAM_STREAM, bytes, bytes) as stream:
+            await stream.send_message(b"request")
+            await stream.recv_message()
+            await (stream.recv_message() if reads_status else turns(20))
+            await stream.cancel()
+            with pytest.raises(StreamTerminatedError):
+                await stream.send_message(b"heartbeat")
+
+
+async def test_handlers_of_channel_for_keep_the_variables_of_the_task_that_opened_it():
+    async def report(stream):
+        await stream.recv_message()
+        await stream.send_message(str(USER.get()).encode())
+
+    async def fixture(task_status):
+        USER.set("fixture")
+        async with _installed.ChannelFor([Service(report)], RawCodec()) as channel:
+            task_status.started(channel)
+            await anyio.sleep_forever()
+
+    async with anyio.create_task_group() as tasks:
+        assert await call(await tasks.start(fixture)) == b"fixture"
+        tasks.cancel_scope.cancel()
 
 
 @with_control
