@@ -5,9 +5,11 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from opentelemetry.baggage import get_all, set_baggage
 from opentelemetry.context import attach, detach, get_current
 from opentelemetry.trace import SpanKind, StatusCode, get_current_span, set_span_in_context
 
+from orbit_net._base.observe.actors import CallbackFields
 from orbit_net.observe import (
     ActorActivated,
     InvocationEnded,
@@ -76,6 +78,8 @@ class InvocationTraces:
     def _started(self, event: InvocationStarted) -> None:
         if event.side == "server":
             parent = self._read(event.fields)
+            if type(event.fields) is CallbackFields:
+                parent = _merged(get_current(), parent)
             context = self._begin(event, parent, "Run", SpanKind.SERVER)
             self._attached[event.invocation] = context, attach(context)
             return
@@ -158,6 +162,19 @@ class InvocationTraces:
 
     def _read(self, fields: Sequence[tuple[str, str]]) -> Context:
         return self._fields.read([(name.encode(), value.encode()) for name, value in fields])
+
+
+def _merged(own: Context, callers: Context) -> Context:
+    """Return the server's own context with the caller's span, and the caller's baggage where it has none itself."""
+    if not own:
+        return callers
+    span = get_current_span(callers)
+    if span.get_span_context().is_valid:
+        own = set_span_in_context(span, own)
+    for name, value in get_all(callers).items():
+        if name not in get_all(own):
+            own = set_baggage(name, value, own)
+    return own
 
 
 def _leave(context: Context, token: Token[Context]) -> None:

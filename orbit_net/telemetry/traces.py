@@ -12,6 +12,7 @@ import orbit_net
 from orbit_net._base.observe.call_record import CallObserver
 from orbit_net._base.observe.observation import observe_calls
 from orbit_net._base.public import set_module
+from orbit_net._rpc.client.call_stats import DefaultFields
 from orbit_net.status import Status
 from orbit_net.telemetry._conventions import Attributes, Conventions, server_attributes
 from orbit_net.telemetry.invocation_traces import InvocationTraces
@@ -215,7 +216,7 @@ class Traces:
         """Send the current context without a span, for the invocations of a stream that carry none of their own."""
         fields = self.fields.write(get_current())
         if fields:
-            call.added = [*call.added, *fields] if call.added else fields
+            call.added = [*call.added, *fields] if call.added else DefaultFields(fields)
 
     def _start(self, call: CallRecord, parent: Context, kind: SpanKind) -> Span:
         name, attributes = self._describe(call)

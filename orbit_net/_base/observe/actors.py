@@ -16,6 +16,12 @@ invocation_numbers: Final = count(1)
 """The source of process-wide invocation IDs, for clients and servers."""
 
 
+class CallbackFields(list[tuple[str, str]]):
+    """The trace context of an invocation whose task also inherits the context of its stream's interceptors."""
+
+    __slots__ = ()
+
+
 @set_module("orbit_net.observe")
 @event
 class ActorActivated(Event):

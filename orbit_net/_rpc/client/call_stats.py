@@ -85,6 +85,17 @@ _EXHAUSTED: Final = Status.RESOURCE_EXHAUSTED
 _DROPPED: Final[tuple[Status, str | None]] = _CANCELLED, "the call was garbage-collected before it ended"
 
 
+class DefaultFields(list[tuple[bytes, bytes]]):
+    """Headers that an observer adds only if the program sends none of them itself."""
+
+    __slots__ = ()
+
+    def is_overridden(self, headers: Sequence[Field]) -> bool:
+        """Return whether ``headers`` has one of these names."""
+        names = {name for name, _ in self}
+        return any(header[0] in names for header in headers)
+
+
 class CallRecorder:
     """The record of one call. Observers receive it at the start and at the end.
 
@@ -199,6 +210,8 @@ class CallRecorder:
     ) -> TransportStream:
         """Open an attempt's stream with the headers that observers add, and start recording it."""
         attempt, added = None, self.added
+        if type(added) is DefaultFields and added.is_overridden([*template.fields, *early, *extra]):
+            added = ()
         if self.observers:
             # Includes the wait for a connection (gRFC A66), but not the time spent in interceptors.
             began = stopwatch.now() if self.attempts or self._intercepted else self._began

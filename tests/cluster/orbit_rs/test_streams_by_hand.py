@@ -10,7 +10,7 @@ import pytest
 
 from orbit_net import orbit_rs as orbit
 from orbit_net.actors import Link, LinkSettings
-from orbit_net.errors import ConfigurationError, MessageTypeError, RpcError
+from orbit_net.errors import ConfigurationError, ConnectionLost, MessageTypeError, RpcError
 from orbit_net.model import Invocation, InvocationValue, MessageTargetConverter, Unicast
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, MessageContentProto, MessageProto, NodeIdProto
 from orbit_net.server import ServerSettings, broadcast, current_call
@@ -114,6 +114,18 @@ async def test_drain_ends_an_answered_stream_with_ok_unless_it_is_strict_and_ope
             assert await read_all(stream) == ({1: "x"}, expected)
 
 
+@pytest.mark.parametrize(("strict", "expected"), [(False, Status.OK), (True, Status.UNAVAILABLE)])
+async def test_short_drain_ends_an_idle_stream_as_a_long_one_does(strict, expected, caplog):
+    async with serving(Jobs().invoke, strict_drain=strict) as (stub, site), anyio.create_task_group() as tasks:
+        async with stub.open_stream() as stream:
+            await stream.send_message(job(1, "run", 0, 1))
+            await anext(stream)
+            tasks.start_soon(site.server.drain, 0.02)
+            assert await read_all(stream) == ({}, expected)
+    assert stream.trailing_metadata["orbit-stream"] == "drained"
+    assert not warnings_of(caplog)
+
+
 async def test_job_that_is_sent_in_reaction_to_the_last_reply_of_a_drain_is_not_hidden():
     async with serving(Jobs().invoke) as (stub, site), anyio.create_task_group() as tasks:
         tasks.start_soon(drain_after, 0.5, site.server)
@@ -151,6 +163,7 @@ async def test_link_learns_which_invocations_a_drain_has_left_unread(greeting):
                 tasks.start_soon(ask, link)
     assert [result.content for result in results if result.may_have_run] == [InvocationValue('"x"')] * 2
     assert len(jobs.started) == 2
+    assert {type(result.error) for result in results if result.error} == {ConnectionLost}
     assert statuses == [Status.OK if greeting == "tried" else Status.UNAVAILABLE]
 
 
@@ -391,3 +404,48 @@ async def test_callback_runs_in_the_trace_of_its_caller(client):
             async with Link(orbit.NodeId("n2"), WORKER, "worker:1", connector=site.connector) as link:
                 result = await link.ask(Invocation(ACTOR, "run", context=context), until=anyio.current_time() + 5)
             assert result.content == InvocationValue(str(trace_id))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_caller_traced", [False, True])
+async def test_callback_keeps_the_trace_context_of_its_interceptor(is_caller_traced):
+    from opentelemetry import baggage, context
+    from opentelemetry.trace import get_current_span
+
+    from support.spans import recorded
+
+    async def identify(call, proceed):
+        context.attach(baggage.set_baggage("tenant", "blue"))
+        with tracer.start_as_current_span("session") as span:
+            sessions.append(span.get_span_context().trace_id)
+            await proceed(call)
+
+    async def invoke(request):
+        return json.dumps([dict(baggage.get_all()), get_current_span().get_span_context().trace_id])
+
+    sessions = []
+    metadata = {"baggage": "tenant=red,region=north"}
+    if is_caller_traced:
+        metadata["traceparent"] = f"00-{7:032x}-{1:016x}-01"
+    service = orbit.OrbitConnectionService(WORKER, invoke)
+    with recorded() as (tracer, _):
+        async with ChannelFor([service], server_interceptors=[identify]) as channel:
+            outcomes, _ = await read_all(orbit.ConnectionServiceStub(channel).open_stream([job(1)], metadata=metadata))
+    assert outcomes[1] == [{"tenant": "blue", "region": "north"}, 7 if is_caller_traced else sessions[0]]
+
+
+@pytest.mark.slow
+async def test_stream_with_its_own_traceparent_gets_no_second_one():
+    from support.spans import recorded
+
+    own = f"00-{7:032x}-{1:016x}-01"
+    with recorded() as (tracer, _), tracer.start_as_current_span("dispatch"):
+        async with serving(lambda _: json.dumps(current_call().metadata.getall("traceparent"))) as (stub, _):
+            stream = stub.open_stream([job(1)], metadata={"traceparent": own})
+            assert await read_all(stream) == ({1: [own]}, Status.OK)
+
+
+async def test_service_with_a_str_as_its_node_id_warns(caplog):
+    orbit.OrbitConnectionService("worker", Jobs().invoke)
+    [warning] = warnings_of(caplog)
+    assert "NodeId('worker')" in warning

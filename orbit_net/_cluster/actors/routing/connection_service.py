@@ -6,6 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from inspect import isawaitable, isroutine
 from math import inf
 from types import CoroutineType
@@ -18,6 +19,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.observe.actors import CallbackFields
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument, whole
@@ -70,6 +72,7 @@ Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
 
 _log = logging.getLogger("orbit_net.messaging")
 
+_INCOMPLETE: Final = "the node {} is shutting down; the requests without a response have not run"
 _EXPOSED: Final = "they may invoke any actor"
 _NODE_EXPOSED: Final = "they can invoke any actor and, by claiming a node's ID, redirect actor lookups"
 
@@ -132,8 +135,10 @@ class OrbitConnectionService(ConnectionServiceBase):
         strict_drain: bool = False,
     ) -> None:
         given: object = node_id
-        if isinstance(given, str) or isroutine(given):
+        if isroutine(given):
             raise invalid_argument("node_id", given, "a NodeId")
+        if isinstance(given, str):  # no error, because the server's other services still work
+            _log.warning("the node_id of OrbitConnectionService is a str, so its calls fail: pass NodeId(%r)", given)
         instance("security", security, ClusterSecurity)
         whole("max_unanswered", max_unanswered, 1)
         self._cluster_tls = security and security.tls
@@ -189,14 +194,21 @@ class OrbitConnectionService(ConnectionServiceBase):
             session.finish()
         self._sessions[session] = None
         try:
-            is_complete = await session.run()
+            is_complete = await session.run(partial(self._end_at_close, stream))
         finally:
             self._sessions.pop(session, None)
         # Set this only after a clean finish: it assures the peer that its unanswered requests have not run.
         stream.trailing_metadata = self._trailers()
         if not is_complete:
-            text = f"the node {self._node_id} is shutting down; the requests without a response have not run"
-            raise GRPCError(Status.UNAVAILABLE, text)
+            raise GRPCError(Status.UNAVAILABLE, _INCOMPLETE.format(self._node_id))
+
+    def _end_at_close(self, stream: ServerStream[MessageProto, MessageProto], is_complete: bool) -> None:
+        """Send the status of a finished stream, because the server closes before its handler can return."""
+        stream.trailing_metadata = self._trailers()
+        if is_complete:
+            stream._call_state.try_trailers(Status.OK, None)
+        else:
+            stream._call_state.try_trailers(Status.UNAVAILABLE, _INCOMPLETE.format(self._node_id))
 
     def _trailers(self) -> dict[str, str]:
         return {DRAINED: "drained"}
@@ -268,7 +280,7 @@ def _start_report(audience: Audience, invocation: Invocation, *, is_link: bool) 
         metadata = current_call().metadata
         fields = [(key, value) for key, value in metadata.items() if key in _TRACE_HEADERS and isinstance(value, str)]
     reported = replace(invocation, method=invocation.method[:_MAX_REPORTED_METHOD])
-    return InvocationReport(audience, "server", reported, fields)
+    return InvocationReport(audience, "server", reported, CallbackFields(fields))
 
 
 def answer_about(node_id: NodeId, message: WireMessage, received: Received) -> None:
