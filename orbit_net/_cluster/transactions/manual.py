@@ -4,8 +4,9 @@ Their participants query the node that the transaction's ID names, as for any ot
 coordinator has no log record of them, so presumed abort does not apply: the program may still send Commit, even after a
 restart. The node therefore reports only what its sender has seen:
 
-- after a Commit or an Abort, that decision, so that a participant that has missed it still executes it;
-- after a Prepare, PREPARING until the Prepare's timeout has passed;
+- after an Abort, or a Commit to each target of its Prepares, that decision, so that a participant that has missed it
+  still executes it. A query does not name its actor, and the program may have left one out of the Commit on purpose;
+- before that, PREPARING until the Prepare's timeout has passed;
 - otherwise UNKNOWN. The participant keeps its vote, logs a warning, and lets an operator resolve the transaction.
 
 No timer aborts such a transaction. The abort would be in no log, so a Commit after a restart would take effect only on
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
 
 
 _RETAINED: Final = 4_096
-"""Transactions that are retained, in about 2 MB. An evicted one is UNKNOWN until its next message."""
+"""Transactions that are retained, in about 2 MB once they are decided. An evicted one is UNKNOWN."""
 _RETAINED_ACTORS: Final = 16_384
 """Prepared actors with integer keys that are retained, also in about 2 MB."""
 
@@ -45,13 +47,18 @@ _COMMITTING: Final = TransactionState(StateKind.COMMITTING)
 _OVERDUE: Final = TransactionState(
     StateKind.UNKNOWN, "the program that sent the Prepare has sent no Commit or Abort within its timeout"
 )
+_PARTLY_COMMITTED: Final = TransactionState(
+    StateKind.UNKNOWN, "the program has sent Commit, but possibly not to all the actors that it has prepared"
+)
 _CONTRADICTORY: Final = TransactionState(StateKind.UNKNOWN, "the program has sent both Commit and Abort")
 
 
 @dataclass(slots=True)
 class _Record:
     state: TransactionState = UNDECIDED
-    deadline: float = 0.0
+    deadline: float = -inf
+    uncommitted: set[tuple[str, str]] | None = None
+    """The names of the prepared actors to which no Commit has been sent, or None if they are not known."""
 
 
 class ManualTransactions:
@@ -73,12 +80,22 @@ class ManualTransactions:
         if not isinstance(message, (Prepare, Commit, Abort)):
             return targets
         identity = message.transaction_id
-        record = self._records[identity] = self._records.get(identity) or _Record()
+        record = self._records.get(identity)
+        if record is None:
+            record = _Record(uncommitted=set() if isinstance(message, Prepare) else None)
+        self._records[identity] = record
         if isinstance(message, Prepare):
+            if record.uncommitted is not None:
+                record.uncommitted.update(_names(targets))
             record.state = UNDECIDED
             record.deadline = now + message.timeout
-            self._add_numbered(identity, _with_key(targets, (Int32Key, Int64Key)))
+            if numbered := _with_key(targets, (Int32Key, Int64Key)):
+                self._add_numbered(identity, numbered)
             return targets
+        if isinstance(message, Abort):
+            record.uncommitted = None
+        elif record.uncommitted:
+            record.uncommitted.difference_update(_names(targets))
         decision = _COMMITTING if isinstance(message, Commit) else TransactionState(StateKind.ABORTING, message.reason)
         is_consistent = record.state is UNDECIDED or record.state.kind is decision.kind
         record.state = decision if is_consistent else _CONTRADICTORY
@@ -89,8 +106,6 @@ class ManualTransactions:
         return [originals.get(target, target) for target in targets]
 
     def _add_numbered(self, identity: TransactionId, actors: list[AddressableReference]) -> None:
-        if not actors:
-            return
         self._numbered.setdefault(identity, []).extend(actors)
         self._numbered_count += len(actors)
         while self._numbered_count > _RETAINED_ACTORS:
@@ -102,10 +117,22 @@ class ManualTransactions:
         record = self._records.get(transaction_id)
         if record is None:
             return None
+        if record.state is _COMMITTING and record.uncommitted != set():
+            return _PARTLY_COMMITTED if now > record.deadline else UNDECIDED
         return _OVERDUE if record.state is UNDECIDED and now > record.deadline else record.state
 
     def __repr__(self) -> str:
         return f"<ManualTransactions of {len(self._records)}>"
+
+
+def _names(targets: Sequence[AddressableReference]) -> list[tuple[str, str]]:
+    """Return :func:`name_of` each valid target, without a function call for each."""
+    names = []
+    for target in targets:
+        if hasattr(target, "addressable_type"):
+            key = target.key
+            names.append((target.addressable_type, key.key if type(key) is StringKey else str(key)))
+    return names
 
 
 def _with_key(targets: Sequence[AddressableReference], kind: type | tuple[type, ...]) -> list[AddressableReference]:

@@ -60,6 +60,21 @@ async def test_participant_that_missed_the_decision_gets_it_by_its_query(decisio
         assert (world.balance(CHECKING), world.balance(SAVINGS), world.in_doubt()) == (*balances, 0)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_participant_that_is_left_out_of_the_commit_does_not_commit(restarts, caplog):
+    async with running("app", "b", "c") as world:
+        identity = await prepared(world)
+        if restarts:
+            await world.restart("app")
+        sender = world.nodes["app"].sender
+        await sender.send_message(CHECKING, orbit.Commit(identity))
+        await anyio.sleep(100)
+        assert (world.balance(CHECKING), world.balance(SAVINGS), world.in_doubt()) == (70, 100, 1)
+        assert [text for text in warnings_in(caplog) if "has sent Commit" in text]
+        await sender.send_message(SAVINGS, orbit.Abort(identity))
+        assert (world.balance(SAVINGS), world.in_doubt()) == (100, 0)
+
+
 async def test_participant_is_told_neither_of_two_contradictory_decisions():
     async with running("app", "b", "c") as world:
         identity = await prepared(world)
