@@ -29,7 +29,7 @@ from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind
 from orbit_net._cluster.transactions.grpc_transport import own_kind
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
-from orbit_net._rpc.deadline import detached
+from orbit_net._rpc.deadline import binding_deadline, detached
 from orbit_net.errors import RpcError
 from orbit_net.model import AddressableReference, NodeId
 from orbit_net.status import Status
@@ -105,6 +105,8 @@ class KeyForms:
     ) -> TransactionVote | None:
         """Return a no vote if one of ``homes`` has the actor, or None."""
         batches = {node: self._enqueue(node, actor) for node in homes}
+        if (deadline := binding_deadline()) is not None:
+            vote_timeout = min(vote_timeout, max(0.0, deadline - anyio.current_time()))
         with anyio.move_on_after(min(_TIMEOUT, vote_timeout / 2)):
             for node, batch in batches.items():
                 if anyio.current_time() >= self._hung_until.get(node, -inf):

@@ -107,6 +107,15 @@ async def test_first_use_does_not_need_the_node_of_another_form(outage):
         assert world.nodes["b"].state(reference) == 99
 
 
+async def test_hung_node_of_another_form_does_not_use_up_the_timeout_of_the_request():
+    reference, _ = with_two_homes()
+    async with cluster() as world:
+        await world.stop("c")
+        world.network.serve("c:1", lambda stream: anyio.sleep_forever())
+        world.network.down.clear()
+        assert is_yes(await world.nodes["app"].sender.send_message(reference, prepare_of({reference: -1}), timeout=0.9))
+
+
 def accounts_of_b_with_another_form_on_c():
     numbers = (number for number in count() if home(account(text_key(number))) == "c")
     return (one for number in numbers if home(one := account(orbit.Int64Key(number))) == "b")
