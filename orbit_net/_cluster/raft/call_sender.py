@@ -67,6 +67,17 @@ _RESEND: Final = 1.0
 """Seconds before entries are sent again while their call is open. Heartbeats overtake a large batch on a slow link, so
 the leader takes it for lost.
 """
+_SLOW_LINK: Final = 10_000
+"""Bytes per second. A call shows no progress, so both times above grow by what its entries take at this rate. A lower
+rate would let a call that hangs hold up its follower for longer: a megabyte already does so for 100 s.
+"""
+
+
+def transfer_time(request: Request) -> float:
+    """Return the seconds that the entries of a request take on a slow link."""
+    if isinstance(request, VoteRequest):
+        return 0.0
+    return sum(len(entry.command) for entry in request.entries) / _SLOW_LINK
 
 
 @dataclass
@@ -75,20 +86,20 @@ class _Peer:
 
     link: PeerLink = field(default_factory=PeerLink)
     calls: dict[anyio.CancelScope, tuple[Request, float]] = field(default_factory=dict)
-    """The open calls, oldest first, with their requests and start times."""
+    """The open calls, oldest first, with their requests and the times by which those should have arrived."""
     outage_logs: defaultdict[str, LogRateLimiter] = field(
         default_factory=lambda: defaultdict(LogRateLimiter.for_connections)
     )
     """One for each method, so that heartbeats that succeed do not hide entries that fail."""
 
     def is_sending(self, request: AppendEntriesRequest, since: float) -> bool:
-        """Return whether a call that started after ``since`` carries entries from the same index."""
+        """Return whether a call that is due after ``since`` carries entries from the same index."""
         return any(
             isinstance(sent, AppendEntriesRequest)
             and sent.entries
             and (sent.term, sent.prev_log_index) == (request.term, request.prev_log_index)
-            and started > since
-            for sent, started in self.calls.values()
+            and due > since
+            for sent, due in self.calls.values()
         )
 
 
@@ -139,14 +150,15 @@ class CallSender:
             newest, _ = peer.calls.popitem()
             newest.cancel()
         scope = anyio.CancelScope()
-        peer.calls[scope] = message, now
-        start_shared(self._tasks, self._run_call, peer, message, scope)
+        transfer = transfer_time(message)
+        peer.calls[scope] = message, now + transfer
+        start_shared(self._tasks, self._run_call, peer, message, scope, self._timeout + transfer)
 
-    async def _run_call(self, peer: _Peer, request: Request, scope: anyio.CancelScope) -> None:
+    async def _run_call(self, peer: _Peer, request: Request, scope: anyio.CancelScope, timeout: float) -> None:
         calling_node.set(self._recognition)
         with scope:
             try:
-                with anyio.fail_after(self._timeout):
+                with anyio.fail_after(timeout):
                     response = await peer.link.exchange(request, self._call)
             except BaseException as error:  # noqa: BLE001 - a user's transport may raise anything
                 reraise_fatal(error)

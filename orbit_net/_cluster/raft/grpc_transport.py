@@ -19,7 +19,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance, invalid_argument
 from orbit_net._cluster.directory.call_channels import CallChannels
-from orbit_net._cluster.raft.call_sender import CALLS, CallSender, calling_node
+from orbit_net._cluster.raft.call_sender import CALLS, CallSender, calling_node, transfer_time
 from orbit_net._cluster.raft.convert import node_name
 from orbit_net._cluster.raft.lingering_channels import LingeringChannels
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
@@ -321,9 +321,10 @@ class GrpcRaftTransport(Openable):
         A command is a str or UTF-8 bytes. An empty one is Raft's no-op, which is sent as Orbit-RS's ``"HeartBeat"``
         with ``no_op`` set. Raises :class:`NodeNotFound`, :class:`RpcError`, or :class:`EncodeError` for other commands.
         """
-        response = await self._ask(
-            target, lambda stub: ask_append(stub, request, self._request_timeout, self._metadata())
-        )
+        timeout = self._request_timeout
+        if calling_node.get() is not None:
+            timeout += transfer_time(request)
+        response = await self._ask(target, lambda stub: ask_append(stub, request, timeout, self._metadata()))
         if not _is_from(response.sender, target):
             level = self._wrong_sender_log.level(target, anyio.current_time())
             text = "%s sent Raft entries to %s, but %s has responded; check its address, and count by follower_id"

@@ -29,14 +29,14 @@ def without_threads(monkeypatch):
 
 
 @asynccontextmanager
-async def lagging(link, count, size, *, compacted):
+async def lagging(link, count, size, *, compacted, kind=GrpcRaftTransport):
     """Yield the network, the leader, and a follower behind ``link`` that has missed ``count`` values."""
     threshold = count if compacted else 10_000
     config = RaftConfig(election_timeout=(2, 4), heartbeat_interval=0.2, tick=0.2, snapshot_threshold=threshold)
     async with anyio.create_task_group() as tasks, AsyncExitStack() as stack:
         network, members = SlowNetwork(tasks), []
         for node, address in ADDRESSES.items():
-            store, transport = KeyValueStore(), GrpcRaftTransport(node, ADDRESSES)
+            store, transport = KeyValueStore(), kind(node, ADDRESSES)
             transport._channels = ChannelFactory(settings=transport._settings, connector=network.connect)
             consensus = await stack.enter_async_context(
                 RaftConsensus(node, list(ADDRESSES), config, state_machine=store)
@@ -78,6 +78,18 @@ async def test_follower_catches_up_on_one_connection_in_twice_the_time_of_its_li
             while follower.store.values.get(f"{count - 1}") is None:
                 await anyio.sleep(0.1)
         assert network.connects.count("far:1") == 1
+
+
+async def test_follower_of_a_subclass_gets_a_batch_that_takes_longer_than_the_request_timeout():
+    class Subclass(GrpcRaftTransport):
+        async def send_append_entries(self, target, request):
+            return await super().send_append_entries(target, request)
+
+    link = SlowLink(0.1, 0.256)
+    async with lagging(link, 1, 600_000, compacted=False, kind=Subclass) as (_, _, follower):
+        with anyio.fail_after(2 * 600_000 / link.rate):
+            while follower.store.values.get("0") is None:
+                await anyio.sleep(0.1)
 
 
 async def test_leader_abandons_a_link_that_is_cut_during_a_batch():
