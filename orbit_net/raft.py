@@ -8,6 +8,17 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
 from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
+from orbit_net._cluster.raft.commands import (
+    CoordinatorAssignment,
+    ElectLeader,
+    HeartBeat,
+    NodeJoin,
+    NodeLeave,
+    RaftCommand,
+    UserCommand,
+    decode_command,
+    encode_command,
+)
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
@@ -27,17 +38,6 @@ from orbit_net._cluster.raft.core.messages import (
 )
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.raft.commands import (
-        CoordinatorAssignment,
-        ElectLeader,
-        HeartBeat,
-        NodeJoin,
-        NodeLeave,
-        RaftCommand,
-        UserCommand,
-        decode_command,
-        encode_command,
-    )
     from orbit_net._cluster.raft.consensus import RaftConsensus
     from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
     from orbit_net._cluster.raft.core.log import RaftLog
@@ -54,17 +54,6 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.raft.commands": [
-                "CoordinatorAssignment",
-                "ElectLeader",
-                "HeartBeat",
-                "NodeJoin",
-                "NodeLeave",
-                "RaftCommand",
-                "UserCommand",
-                "decode_command",
-                "encode_command",
-            ],
             "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
             "orbit_net._cluster.raft.copy_on_write": ["CopyOnWriteDict"],
             "orbit_net._cluster.raft.core.log": ["RaftLog"],

@@ -41,6 +41,18 @@ print(pickle.loads(pickle.dumps(node)) == node, orbit_rs.HealthServiceStub.__nam
     assert output_of(program) == ["True", "HealthServiceStub"]
 
 
+def test_raft_command_that_was_first_used_with_patched_modules_can_be_encoded_afterwards():
+    program = """
+import sys
+from unittest import mock
+from orbit_net import raft
+with mock.patch.dict(sys.modules):
+    command = raft.UserCommand(5)
+print(raft.decode_command(raft.encode_command(command)) == command)
+"""
+    assert output_of(program) == ["True"]
+
+
 def test_orbit_rs_brings_the_other_modules_and_their_message_types():
     program = """
 import orbit_net.orbit_rs
