@@ -5,6 +5,7 @@ generator, which runs ahead of the event loop. So the message is encoded first, 
 
 Interceptors need the object. They get the original if it is unchanged, and otherwise a copy that is decoded from those
 bytes. That check encodes the message again, so it is made only with the built-in codecs, which have no state.
+From then on the object is theirs: their changes cannot be told from those of another task, so none is undone.
 """
 
 from __future__ import annotations

@@ -105,8 +105,10 @@ async def test_concurrent_unary_calls_that_share_a_request_each_send_their_own_c
             received.clear()
 
 
-async def test_repeated_call_keeps_what_a_hook_has_changed_in_its_request():
+@pytest.mark.parametrize(("restores", "expected"), [(False, [b"x", b"xx", b"xxx"]), (True, [b"x"] * 3)])
+async def test_repeated_call_keeps_what_an_interceptor_has_changed_in_its_request(restores, expected):
     received = []
+    stamped = []
 
     async def handle(stream):
         received.append((await stream.recv_message()).data)
@@ -118,9 +120,12 @@ async def test_repeated_call_keeps_what_a_hook_has_changed_in_its_request():
         for _ in range(3):
             await proceed(call)
             await call.wait_for_status()
+            if restores:
+                stamped.pop().data = b""
 
     async def stamp(message):
         message.data += b"x"
+        stamped.append(message)
         return message
 
     async def stamping(call, proceed):
@@ -130,7 +135,7 @@ async def test_repeated_call_keeps_what_a_hook_has_changed_in_its_request():
     async with serving(handle, Cardinality.UNARY_UNARY, client=[three_times, stamping]) as channel:
         for _ in range(2):  # while connecting, and once connected
             await Stub(channel)._unary_unary("/test.Capture/Run", Block(), Block)
-    assert received == [b"x", b"xx", b"xxx"] * 2
+    assert received == expected * 2
 
 
 def upload(messages, **options):
