@@ -80,7 +80,8 @@ class GrpcRaftTransport(Openable):
     :meth:`send_vote_request`, :meth:`send_append_entries` and :meth:`broadcast_heartbeat` can be called without a
     :class:`RaftConsensus`. Inside ``async with transport`` they keep their connections. Elsewhere a single call closes
     its connection, and repeated calls share one until it has been idle for 5 s. If a subclass overrides one of the
-    three methods, a :class:`RaftConsensus` sends its requests through them instead of the stream.
+    three methods, a :class:`RaftConsensus` sends its requests through them instead of the stream. A silent connection
+    is then replaced by keepalive, and not after ``request_timeout``.
 
     Args:
         node_id: This node's ID.

@@ -332,14 +332,15 @@ class TransactionCoordinator(Openable):
         self._bind_loop()
         stored = stored_decisions(await self._driver.open())
         self._is_migrated = history_of(stored).is_migrated
-        for record in stored.decisions:
-            owner = record.transaction_id.coordinator
-            if isinstance(record, Decided) and owner != self.node_id:
-                await self._driver.close()
-                raise StorageError(
-                    f"{self.node_id} cannot use a decision log with unfinished commits of {owner}: participants accept "
-                    "them only from that node. Check the path, or run the node under that ID until they have finished"
-                )
+        owners = {record.transaction_id.coordinator for record in stored.decisions if isinstance(record, Decided)}
+        # No error: the end of a commit is logged lazily, so a node that was killed and renamed usually has one.
+        for owner in owners - {self.node_id}:
+            _log.warning(
+                "the decision log of %s has commits of %s that may be unfinished, and participants accept them only "
+                "from that node. Check the path, or run the node under that ID until they have finished",
+                self.node_id,
+                owner,
+            )
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))

@@ -9,7 +9,7 @@ import pytest
 from orbit_net import orbit_rs as orbit
 from orbit_net._cluster.transactions.core import commits, coordinator
 from orbit_net._cluster.transactions.core.records import Decided, Finished
-from orbit_net.errors import ConfigurationError, StorageError, TransactionInDoubt
+from orbit_net.errors import ConfigurationError, TransactionInDoubt
 from orbit_net.transactions import (
     DiskLog,
     DurableParticipants,
@@ -198,12 +198,12 @@ async def test_folder_of_another_node_logs_a_warning_that_names_both(tmp_path, c
     assert (tmp_path / "data" / ".node.json").read_text() == '{"format": 1, "node": "default:b"}'
 
 
-async def test_log_with_unfinished_commits_of_another_node_is_rejected(tmp_path):
+async def test_log_with_unfinished_commits_of_another_node_opens_with_a_warning_and_keeps_them(tmp_path, caplog):
     log = DiskLog(tmp_path / "decisions")
     log.write([Decided(orbit.TransactionId.generate(APP, log_id=log.load().log_id, number=1), (CHECKING,))])
     log.close()
-    with pytest.raises(StorageError, match="default:app"):
-        await node_in(tmp_path, "c").open()
+    async with node_in(tmp_path, "c"):
+        assert "commits of default:app" in caplog.text
     async with node_in(tmp_path, "app") as node:
         assert node.coordinator.under_way == 1
 
