@@ -95,6 +95,18 @@ async def test_server_runs_synchronous_handlers_of_all_four_rpc_kinds(aio):
         await check_all_kinds(stub)
 
 
+@both_servers
+async def test_unary_response_takes_no_write_of_its_own(aio, monkeypatch):
+    async def reply(request, context):
+        return request
+
+    writers = []
+    monkeypatch.setattr("orbit_net._rpc.transport.writer.Writer.write_now", lambda writer: writers.append(writer))
+    async with serving(echo(Unary=reply if aio else lambda request, _: request), aio=aio) as (_, stub):
+        assert await stub.unary(b"x") == b"x"
+    assert not writers
+
+
 async def test_aio_server_runs_both_iterator_and_read_write_handlers():
     async def unary(request, context):
         await context.send_initial_metadata([("a", "b")])

@@ -142,6 +142,7 @@ class Servicers(BaseServicers):
         if not handler.response_streaming:
             response = await result
             if context._code is None or status_of(context._code) is Status.OK:
+                call.batch_writes = True  # a unary response shares a write with its status
                 await context.write(response)
         elif isawaitable(result):
             await result
