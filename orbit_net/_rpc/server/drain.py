@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import contextmanager
 from inspect import iscoroutine
 from typing import TYPE_CHECKING, Final
 
@@ -11,7 +10,7 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
 
 _log: Final = logging.getLogger("orbit_net.server")
@@ -20,14 +19,13 @@ _log: Final = logging.getLogger("orbit_net.server")
 class DrainNotifier:
     """The drain callbacks of one server's open calls. ``started`` is true once the server drains."""
 
-    __slots__ = ("_before_close", "_calls", "_removed", "last", "started")
+    __slots__ = ("_calls", "_removed", "last", "started")
 
     def __init__(self) -> None:
         self.started = False
         self._calls: dict[object, Callable[[], None]] = {}
         self.last: dict[object, Callable[[], None]] = {}
         """The callbacks of the calls on which others depend, and which are therefore ended after them."""
-        self._before_close: dict[Callable[[], None], None] = {}  # an ordered set
         self._removed = Signal()
 
     def add(self, call: object, notify: Callable[[], None]) -> None:
@@ -48,21 +46,6 @@ class DrainNotifier:
             self.started = True
             for notify in list(self._calls.values()):
                 self._notify(notify)
-
-    @contextmanager
-    def before_close(self, notify: Callable[[], None]) -> Iterator[None]:
-        """Have ``notify()`` called if the server closes during the block, while a call can still send its status."""
-        self._before_close[notify] = None
-        try:
-            yield
-        finally:
-            self._before_close.pop(notify, None)
-
-    def close(self) -> None:
-        """Run the callbacks of :meth:`before_close`, once."""
-        while self._before_close:
-            notify, _ = self._before_close.popitem()
-            self._notify(notify)
 
     def _notify(self, notify: Callable[[], object]) -> None:
         try:

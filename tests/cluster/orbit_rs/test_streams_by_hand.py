@@ -114,18 +114,6 @@ async def test_drain_ends_an_answered_stream_with_ok_unless_it_is_strict_and_ope
             assert await read_all(stream) == ({1: "x"}, expected)
 
 
-@pytest.mark.parametrize(("strict", "expected"), [(False, Status.OK), (True, Status.UNAVAILABLE)])
-async def test_short_drain_ends_an_idle_stream_as_a_long_one_does(strict, expected, caplog):
-    async with serving(Jobs().invoke, strict_drain=strict) as (stub, site), anyio.create_task_group() as tasks:
-        async with stub.open_stream() as stream:
-            await stream.send_message(job(1, "run", 0, 1))
-            await anext(stream)
-            tasks.start_soon(site.server.drain, 0.02)
-            assert await read_all(stream) == ({}, expected)
-    assert stream.trailing_metadata["orbit-stream"] == "drained"
-    assert not warnings_of(caplog)
-
-
 async def test_job_that_is_sent_in_reaction_to_the_last_reply_of_a_drain_is_not_hidden():
     async with serving(Jobs().invoke) as (stub, site), anyio.create_task_group() as tasks:
         tasks.start_soon(drain_after, 0.5, site.server)

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import replace
-from functools import partial
 from inspect import isawaitable, isroutine
 from math import inf
 from types import CoroutineType
@@ -194,21 +193,13 @@ class OrbitConnectionService(ConnectionServiceBase):
             session.finish()
         self._sessions[session] = None
         try:
-            is_complete = await session.run(partial(self._end_at_close, stream))
+            is_complete = await session.run()
         finally:
             self._sessions.pop(session, None)
         # Set this only after a clean finish: it assures the peer that its unanswered requests have not run.
         stream.trailing_metadata = self._trailers()
         if not is_complete:
             raise GRPCError(Status.UNAVAILABLE, _INCOMPLETE.format(self._node_id))
-
-    def _end_at_close(self, stream: ServerStream[MessageProto, MessageProto], is_complete: bool) -> None:
-        """Send the status of a finished stream, because the server closes before its handler can return."""
-        stream.trailing_metadata = self._trailers()
-        if is_complete:
-            stream._call_state.try_trailers(Status.OK, None)
-        else:
-            stream._call_state.try_trailers(Status.UNAVAILABLE, _INCOMPLETE.format(self._node_id))
 
     def _trailers(self) -> dict[str, str]:
         return {DRAINED: "drained"}
