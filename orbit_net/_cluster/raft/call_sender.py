@@ -4,8 +4,7 @@ Calls run concurrently, so a slow peer delays no other, and a slow disk no heart
 ``broadcast_heartbeat`` goes to one node. A response therefore always belongs to a known request, which is what
 ReadIndex and the match index rely on. :mod:`.basic_messages` deals with transports that drop fields.
 
-Snapshots and TimeoutNow have no such method. A subclass of ``GrpcRaftTransport`` sends them on its inherited stream.
-With any other transport the node does not need them: it keeps its whole log, and refuses to change members or to
+Snapshots and TimeoutNow have no such method. So the node keeps its whole log, and refuses to change members or to
 transfer leadership.
 """
 
@@ -39,8 +38,6 @@ from orbit_net.errors import DecodeError, NetworkError, OrbitError
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from anyio.abc import TaskGroup, TaskStatus
 
     from orbit_net._cluster.raft.basic_messages import Request, Response
@@ -104,38 +101,39 @@ class _Peer:
 
 
 class CallSender:
-    """Sends requests through ``transport``, and passes the responses to ``receiver``.
+    """Gives ``run`` and ``send`` to a transport that has only the three methods, and finds the nodes by itself."""
 
-    Args:
-        transport: The object with the three methods.
-        receiver: The node.
-        tasks: Runs the calls.
-        fallback: Takes the messages that the methods cannot carry.
-        timeout: Seconds after which a call is cancelled.
-    """
+    _receiver: Receiver
 
-    def __init__(
-        self,
-        transport: UnaryTransport,
-        receiver: Receiver,
-        tasks: TaskGroup,
-        *,
-        fallback: Callable[[Message], None],
-        timeout: float = _TIMEOUT,
-    ) -> None:
+    def __init__(self, transport: UnaryTransport) -> None:
+        implements("transport", transport, "a RaftTransport", CALLS)
         self._transport = transport
-        self._receiver = receiver
-        self._recognition: PeerAuthenticator | None = getattr(receiver, "recognition", None)
-        self._tasks = tasks
-        self._fallback = fallback
-        self._timeout = timeout
+        self._recognition: PeerAuthenticator | None = None
+        self._tasks: TaskGroup | None = None
         self._peers: defaultdict[str, _Peer] = defaultdict(_Peer)
         self._error_log = KeyedLogRateLimiter()
+        self._refusal_log = KeyedLogRateLimiter(OUTAGE)
+
+    async def run(self, receiver: Receiver, *, task_status: TaskStatus[None]) -> None:
+        """Run the calls, and pass their responses to ``receiver``, until cancelled."""
+        self._receiver = receiver
+        self._recognition = getattr(receiver, "recognition", None)
+        async with anyio.create_task_group() as self._tasks:
+            task_status.started()
+            try:
+                await anyio.sleep_forever()
+            finally:
+                self._tasks = None
+
+    def update_node_address(self, node_id: NodeId, address: str) -> None:
+        """Do nothing."""
 
     def send(self, message: Message) -> None:
         """Start the call for a message, or drop it. Raft repeats what still matters."""
+        if self._tasks is None:
+            return
         if not isinstance(message, VoteRequest | AppendEntriesRequest):
-            self._fallback(message)
+            self._refuse(message)
             return
         peer, now = self._peers[message.target], anyio.current_time()
         if isinstance(message, AppendEntriesRequest) and message.entries:
@@ -143,7 +141,7 @@ class CallSender:
                 return
             if not peer.link.is_complete and any(entry.membership for entry in message.entries):
                 if peer.link.is_basic:  # otherwise the next heartbeat shows which it is
-                    self._fallback(message)
+                    self._refuse(message)
                 return
         if len(peer.calls) >= _MAX_CALLS:
             # The newest makes way: the older ones may be about to succeed, or may all hang although the peer is back.
@@ -152,7 +150,7 @@ class CallSender:
         scope = anyio.CancelScope()
         transfer = transfer_time(message)
         peer.calls[scope] = message, now + transfer
-        start_shared(self._tasks, self._run_call, peer, message, scope, self._timeout + transfer)
+        start_shared(self._tasks, self._run_call, peer, message, scope, _TIMEOUT + transfer)
 
     async def _run_call(self, peer: _Peer, request: Request, scope: anyio.CancelScope, timeout: float) -> None:
         calling_node.set(self._recognition)
@@ -207,49 +205,6 @@ class CallSender:
         if isinstance(request, VoteRequest) and peer.link.leader_term < request.term:
             self._receiver.unreachable(request.target)
 
-
-def _method_for(request: Request) -> str:
-    if isinstance(request, VoteRequest):
-        return "send_vote_request"
-    return "send_append_entries" if request.entries else "broadcast_heartbeat"
-
-
-def has_only_calls(transport: object) -> bool:
-    """Return whether a transport has the three methods of the trait, and lacks ``run`` or ``send``."""
-
-    def has(*names: str) -> bool:
-        return all(is_written(getattr(transport, name, None)) for name in names)
-
-    return has(*(method.name for method in CALLS)) and not has("run", "send")
-
-
-class CallAdapter:
-    """Gives ``run`` and ``send`` to a transport that has only the three methods, and finds the nodes by itself."""
-
-    def __init__(self, transport: UnaryTransport) -> None:
-        implements("transport", transport, "a RaftTransport", CALLS)
-        self._transport = transport
-        self._sender: CallSender | None = None
-        self._refusal_log = KeyedLogRateLimiter(OUTAGE)
-
-    async def run(self, receiver: Receiver, *, task_status: TaskStatus[None]) -> None:
-        """Run the calls until cancelled."""
-        async with anyio.create_task_group() as tasks:
-            self._sender = CallSender(self._transport, receiver, tasks, fallback=self._refuse)
-            task_status.started()
-            try:
-                await anyio.sleep_forever()
-            finally:
-                self._sender = None
-
-    def send(self, message: Message) -> None:
-        """Start the call for a message."""
-        if self._sender is not None:
-            self._sender.send(message)
-
-    def update_node_address(self, node_id: NodeId, address: str) -> None:
-        """Do nothing."""
-
     def _refuse(self, message: Message) -> None:
         """Log a message that is needed only because the log was written with another transport."""
         if isinstance(message, InstallSnapshot | AppendEntriesRequest):
@@ -264,3 +219,18 @@ class CallAdapter:
 
     def __repr__(self) -> str:
         return repr(self._transport)
+
+
+def _method_for(request: Request) -> str:
+    if isinstance(request, VoteRequest):
+        return "send_vote_request"
+    return "send_append_entries" if request.entries else "broadcast_heartbeat"
+
+
+def has_only_calls(transport: object) -> bool:
+    """Return whether a transport has the three methods of the trait, and lacks ``run`` or ``send``."""
+
+    def has(*names: str) -> bool:
+        return all(is_written(getattr(transport, name, None)) for name in names)
+
+    return has(*(method.name for method in CALLS)) and not has("run", "send")

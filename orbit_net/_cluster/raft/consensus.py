@@ -24,7 +24,7 @@ from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
 from orbit_net._cluster.raft.applier import restoring
 from orbit_net._cluster.raft.basic_messages import completed_request
-from orbit_net._cluster.raft.call_sender import CallAdapter, has_only_calls
+from orbit_net._cluster.raft.call_sender import CallSender, has_only_calls
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._cluster.raft.core.log import EntryId, RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
@@ -32,7 +32,6 @@ from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, HardStat
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
-from orbit_net._cluster.raft.grpc_transport import overrides_calls
 from orbit_net._cluster.raft.member_check import MemberCheck
 from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
@@ -112,7 +111,7 @@ _TRANSPORT: Final = (
 def _message_transport(transport: UnaryTransport) -> MessageTransport:
     """Return ``transport``, or an adapter if it has only Orbit-RS's methods. Raises :class:`ConfigurationError`."""
     if has_only_calls(transport):
-        return CallAdapter(transport)
+        return CallSender(transport)
     missing = [name for name in ("run", "send") if not callable(getattr(transport, name, None))]
     if missing:
         raise ConfigurationError(
@@ -185,7 +184,6 @@ class RaftConsensus(Openable):
         self.snapshots = SnapshotIntake(self.config.max_snapshot, getattr(storage, "directory", None))
         self.recognition = PeerAuthenticator(node_id, security)
         self._first = readable(Membership.of(map(str, cluster_nodes)))
-        self._uses_calls = False
         self._has_only_calls = False
         self._checks_members = True
         self._member_check: MemberCheck | None = None
@@ -240,10 +238,9 @@ class RaftConsensus(Openable):
         if self._driver is not None:
             raise ConfigurationError("a RaftConsensus can be started only once; create a new one")
         sender = _message_transport(transport)
-        self._has_only_calls = isinstance(sender, CallAdapter)
-        self._uses_calls = self._has_only_calls or overrides_calls(transport)
+        self._has_only_calls = isinstance(sender, CallSender)
         config = self.config.in_ticks()
-        if self._uses_calls:
+        if self._has_only_calls:
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
         load = partial(recover, config=config, random=self._random)
         storage = adapted(self.storage)
@@ -561,7 +558,7 @@ class RaftConsensus(Openable):
         """
         if self._driver is None or self._driver.stopped:
             raise GRPCError(Status.UNAVAILABLE, f"Raft node {self.node_id} is not running")
-        if self._uses_calls and isinstance(message, VoteRequest | AppendEntriesRequest) and not message.context:
+        if self._has_only_calls and isinstance(message, VoteRequest | AppendEntriesRequest) and not message.context:
             message = completed_request(message, self._driver.core)
         return await self.replies.ask(message, self._driver.receive, size=size)
 

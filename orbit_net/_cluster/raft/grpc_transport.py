@@ -19,7 +19,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance, invalid_argument
 from orbit_net._cluster.directory.call_channels import CallChannels
-from orbit_net._cluster.raft.call_sender import CALLS, CallSender, calling_node, transfer_time
+from orbit_net._cluster.raft.call_sender import CALLS, calling_node, transfer_time
 from orbit_net._cluster.raft.convert import node_name
 from orbit_net._cluster.raft.lingering_channels import LingeringChannels
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
@@ -79,9 +79,8 @@ class GrpcRaftTransport(Openable):
 
     :meth:`send_vote_request`, :meth:`send_append_entries` and :meth:`broadcast_heartbeat` can be called without a
     :class:`RaftConsensus`. Inside ``async with transport`` they keep their connections. Elsewhere a single call closes
-    its connection, and repeated calls share one until it has been idle for 5 s. If a subclass overrides one of the
-    three methods, a :class:`RaftConsensus` sends its requests through them instead of the stream. A silent connection
-    is then replaced by keepalive, and not after ``request_timeout``.
+    its connection, and repeated calls share one until it has been idle for 5 s. A :class:`RaftConsensus` uses
+    :meth:`send` instead, and warns if a subclass overrides only those methods.
 
     Args:
         node_id: This node's ID.
@@ -132,7 +131,6 @@ class GrpcRaftTransport(Openable):
         self._missed_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_TRACKED)
         self._wrong_sender_log = KeyedLogRateLimiter()
         self._lingering = LingeringChannels()
-        self._call_sender: CallSender | None = None
         self._no_address_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_TRACKED)
         self._tasks: TaskGroup | None = None
         self._receiver: Receiver | None = None
@@ -178,11 +176,23 @@ class GrpcRaftTransport(Openable):
         if (owner := getattr(receiver, "node_id", self.node_id)) != self.node_id:
             text = "the Raft transport of %s was created for %s; pass each node's own ID to its GrpcRaftTransport"
             _log.warning(text, owner, self.node_id)
+        self._warn_of_unused_overrides()
         async with AsyncExitStack() as stack:
             # If the user has opened the transport, the user also closes it.
             if self._calls is None:
                 await stack.enter_async_context(self)
             await self._run_peers(receiver, task_status)
+
+    def _warn_of_unused_overrides(self) -> None:
+        """Only a warning: the overrides may serve the program's own calls."""
+        unused = [method.name for method in CALLS if _overrides(self, method.name)]
+        if unused and not _overrides(self, "send"):
+            _log.warning(
+                "%s overrides %s, which its Raft node never calls: override send(message), or start the node with an "
+                "object that has only send_vote_request, send_append_entries and broadcast_heartbeat",
+                type(self).__name__,
+                ", ".join(unused),
+            )
 
     def _join(self, recognition: PeerAuthenticator | None) -> None:
         """Adopt the security settings of the node that runs this transport."""
@@ -214,27 +224,15 @@ class GrpcRaftTransport(Openable):
     async def _run_peers(self, receiver: Receiver, task_status: TaskStatus[None]) -> None:
         async with anyio.create_task_group() as self._tasks:
             self._receiver = receiver
-            if overrides_calls(self):
-                self._call_sender = CallSender(
-                    self, receiver, self._tasks, fallback=self._send_on_stream, timeout=self._request_timeout
-                )
             task_status.started()
             try:
                 await anyio.sleep_forever()
             finally:
                 self._peers.clear()
-                self._receiver = self._call_sender = None
+                self._receiver = None
 
     def send(self, message: Message) -> None:
         """Queue a message without waiting. It is dropped if the target's address is unknown."""
-        if self._call_sender is not None:
-            self._call_sender.send(message)
-        elif (peer := self._peers.get(message.target)) is not None:  # hot path: saves a call
-            peer.send(message)
-        else:
-            self._send_on_stream(message)
-
-    def _send_on_stream(self, message: Message) -> None:
         peer = self._peers.get(message.target) or self._connect(message.target)
         if peer is not None:
             peer.send(message)
@@ -396,12 +394,8 @@ def _is_from(sender: str, target: NodeId) -> bool:
     return sender == node_name(str(target))
 
 
-def overrides_calls(transport: object) -> bool:
-    """Return whether ``transport`` is a :class:`GrpcRaftTransport` with its own version of one of the three calls."""
-    return isinstance(transport, GrpcRaftTransport) and any(
-        getattr(getattr(transport, method.name), "__func__", None) is not getattr(GrpcRaftTransport, method.name)
-        for method in CALLS
-    )
+def _overrides(transport: GrpcRaftTransport, name: str) -> bool:
+    return getattr(getattr(transport, name), "__func__", None) is not getattr(GrpcRaftTransport, name)
 
 
 def address_tables(transport: object) -> tuple[Mapping[str, str], Mapping[str, str]]:

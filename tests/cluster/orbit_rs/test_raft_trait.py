@@ -224,9 +224,10 @@ class Overriding(GrpcRaftTransport):
         return await super().send_append_entries(target, request)
 
 
-class OverridingBasic(Overriding):
-    async def send_append_entries(self, target, request):
-        return await super().send_append_entries(target, basic(request))
+class OverridingSend(Overriding):
+    def send(self, message):
+        self.entries += len(getattr(message, "entries", ()))
+        super().send(message)
 
 
 async def start_over_grpc(stack, folder, node, members, kind, config=CONFIG):
@@ -260,8 +261,8 @@ async def test_wrapped_grpc_transport_leads_a_cluster_with_or_without_a_cluster_
 
 
 @sockets
-@pytest.mark.parametrize("kind", [Overriding, OverridingBasic])
-async def test_subclass_replicates_through_its_override_and_keeps_every_feature(kind, socket_folder, caplog):
+@pytest.mark.parametrize("kind", [Overriding, OverridingSend])
+async def test_subclass_keeps_the_stream_and_is_warned_of_an_unused_override(kind, socket_folder, caplog):
     async with AsyncExitStack() as stack:
         leader, _, transport = await start_over_grpc(stack, socket_folder, A, [A], kind, COMPACTING)
         await leader.wait_leader(60)
@@ -269,11 +270,11 @@ async def test_subclass_replicates_through_its_override_and_keeps_every_feature(
         await anyio.sleep(0.5)
         joiner, machine, _ = await start_over_grpc(stack, socket_folder, B, [], kind, COMPACTING)
         await leader.add_node(B, f"unix:{socket_folder}/b", timeout=60)
-        before = transport.entries
-        await write(leader, "through the override")
-        assert transport.entries > before
-        assert warnings_of(caplog) == []
-        await eventually(lambda: machine.items == [*range(6), "through the override"])
+        await write(leader, 6)
+        await eventually(lambda: machine.items == [*range(7)])
+        assert bool(transport.entries) == (kind is OverridingSend)
+        expected = ["Overriding overrides send_append_entries"] * 2 if kind is Overriding else []
+        assert [text.partition(",")[0] for text in warnings_of(caplog)] == expected
         await leader.transfer_leadership(B)
         await eventually(joiner.is_leader)
         assert joiner.get_cluster_nodes() == [A, B]

@@ -1,6 +1,7 @@
 """A Raft follower behind a slow or distant link, on virtual time."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -28,8 +29,21 @@ def without_threads(monkeypatch):
     monkeypatch.setattr(anyio.to_thread, "run_sync", run_sync)
 
 
+class Subclass(GrpcRaftTransport):
+    async def send_append_entries(self, target, request):
+        return await super().send_append_entries(target, request)
+
+
+def calls_of(transport):
+    return SimpleNamespace(
+        send_vote_request=transport.send_vote_request,
+        send_append_entries=transport.send_append_entries,
+        broadcast_heartbeat=transport.broadcast_heartbeat,
+    )
+
+
 @asynccontextmanager
-async def lagging(link, count, size, *, compacted, kind=GrpcRaftTransport):
+async def lagging(link, count, size, *, compacted, kind=GrpcRaftTransport, only_calls=False):
     """Yield the network, the leader, and a follower behind ``link`` that has missed ``count`` values."""
     threshold = count if compacted else 10_000
     config = RaftConfig(election_timeout=(2, 4), heartbeat_interval=0.2, tick=0.2, snapshot_threshold=threshold)
@@ -38,11 +52,12 @@ async def lagging(link, count, size, *, compacted, kind=GrpcRaftTransport):
         for node, address in ADDRESSES.items():
             store, transport = KeyValueStore(), kind(node, ADDRESSES)
             transport._channels = ChannelFactory(settings=transport._settings, connector=network.connect)
+            sender = calls_of(await stack.enter_async_context(transport)) if only_calls else transport
             consensus = await stack.enter_async_context(
                 RaftConsensus(node, list(ADDRESSES), config, state_machine=store)
             )
             network.serve(address, (await stack.enter_async_context(Server([RaftService(consensus)]))).serve_stream)
-            await consensus.start(transport)
+            await consensus.start(sender)
             members.append(Member(consensus, store, transport, address))
         leader, _, follower = members
         stand(leader.consensus)
@@ -80,21 +95,18 @@ async def test_follower_catches_up_on_one_connection_in_twice_the_time_of_its_li
         assert network.connects.count("far:1") == 1
 
 
-async def test_follower_of_a_subclass_gets_a_batch_that_takes_longer_than_the_request_timeout():
-    class Subclass(GrpcRaftTransport):
-        async def send_append_entries(self, target, request):
-            return await super().send_append_entries(target, request)
-
+async def test_three_methods_carry_a_batch_that_takes_longer_than_the_request_timeout():
     link = SlowLink(0.1, 0.256)
-    async with lagging(link, 1, 600_000, compacted=False, kind=Subclass) as (_, _, follower):
+    async with lagging(link, 1, 600_000, compacted=False, only_calls=True) as (_, _, follower):
         with anyio.fail_after(2 * 600_000 / link.rate):
             while follower.store.values.get("0") is None:
                 await anyio.sleep(0.1)
 
 
-async def test_leader_abandons_a_link_that_is_cut_during_a_batch():
+@pytest.mark.parametrize("kind", [GrpcRaftTransport, Subclass])
+async def test_leader_abandons_a_link_that_is_cut_during_a_batch(kind):
     link = SlowLink(0.1, 0.064)
-    async with lagging(link, 1, 500_000, compacted=False) as (network, *_):
+    async with lagging(link, 1, 500_000, compacted=False, kind=kind) as (network, *_):
         await anyio.sleep(20)
         link.silence()
         del network.links["far:1"]
