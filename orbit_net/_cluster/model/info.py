@@ -101,6 +101,8 @@ class NodeInfo:
         """
         if ":" not in self.url and "/" not in self.url:  # hot path: resolvers read this for each message
             return f"{self.url}:{self.port}"
+        if self.url.lower().startswith(("unix:", "unix-abstract:")):  # no part of a socket's name is a port
+            return f"{self.url}:{self.port}"
         parts = _URL.fullmatch(self.url)
         assert parts is not None
         scheme, host = parts["scheme"], parts["host"]

@@ -120,6 +120,11 @@ def test_node_info_target_has_the_port_once(url, target):
     assert parse_target(target).port == 50_051
 
 
+@pytest.mark.parametrize("url", ["unix-abstract:12", "unix:7", "unix:/run/nodes/"])
+def test_node_info_target_keeps_the_whole_name_of_a_unix_socket(url):
+    assert NodeInfo(NODE, url, 7).target == f"{url}:7"
+
+
 @pytest.mark.parametrize("url", ["h:80", "http://h:80/", "[::1]:80", "https://[::1]:80"])
 def test_node_info_with_two_different_ports_has_no_target(url):
     info = NodeInfo(NODE, url, 50_051)  # a program that only reads its fields may keep it
