@@ -71,7 +71,6 @@ Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
 
 _log = logging.getLogger("orbit_net.messaging")
 
-_INCOMPLETE: Final = "the node {} is shutting down; the requests without a response have not run"
 _EXPOSED: Final = "they may invoke any actor"
 _NODE_EXPOSED: Final = "they can invoke any actor and, by claiming a node's ID, redirect actor lookups"
 
@@ -199,7 +198,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         # Set this only after a clean finish: it assures the peer that its unanswered requests have not run.
         stream.trailing_metadata = self._trailers()
         if not is_complete:
-            raise GRPCError(Status.UNAVAILABLE, _INCOMPLETE.format(self._node_id))
+            text = f"the node {self._node_id} is shutting down; the requests without a response have not run"
+            raise GRPCError(Status.UNAVAILABLE, text)
 
     def _trailers(self) -> dict[str, str]:
         return {DRAINED: "drained"}
