@@ -59,7 +59,10 @@ NO_WAIT: Final = "; this node is draining, and does not wait for a host"
 def why_no_host(reference: AddressableReference, nodes: Iterable[NodeInfo]) -> str:
     """Return the error message for an actor for which none of ``nodes`` is eligible."""
     text = f"no active node hosts the actor type of {reference}"
-    if any(can_host(info, reference) for info in nodes):
+    hosts = [info for info in nodes if reference.addressable_type in info.capabilities.addressable_types]
+    if not hosts:
+        return f"{text}: check that a running node lists it in NodeCapabilities.addressable_types"
+    if any(can_host(info, reference) for info in hosts):
         return f"{text}, except those that placement= excludes: check it and the nodes' tags"
     return text
 

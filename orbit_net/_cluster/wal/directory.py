@@ -54,7 +54,7 @@ class LogDirectory:
         try:
             self._lock = self._files.lock(self.path / "lock")
         except BlockingIOError as error:
-            raise StorageError("the log directory is in use by another process") from error
+            raise StorageError("the log directory is in use by another process, or already open in this one") from error
 
     def check_lock(self) -> None:
         """Raise :class:`StorageError` if the lock is no longer held.

@@ -94,7 +94,7 @@ async def test_static_resolver_rejects_unknown_nodes_unknown_types_and_duplicate
     directory = StaticNodeResolver(NODES)
     with pytest.raises(NodeNotFound):
         await directory.resolve_node(NodeId("d"))
-    with pytest.raises(AddressableNotFound):
+    with pytest.raises(AddressableNotFound, match="NodeCapabilities"):
         await directory.resolve_addressable(AddressableReference("Ghost", StringKey("")))
     with pytest.raises(ConfigurationError, match="twice"):
         StaticNodeResolver([*NODES, NODES[0]])

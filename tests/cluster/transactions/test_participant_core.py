@@ -113,9 +113,9 @@ def test_2pc_participant_votes_no_and_logs_nothing_if_an_operation_cannot_be_app
     cases = [
         ("not enough money", [TransactionOperation("1", A, "add", -101)], A),
         # Neither the kind of a failure, nor its text, nor the state in it.
-        ("Account/a failed", [TransactionOperation("1", A, "crash")], A),
-        ("Account/a failed", [TransactionOperation("1", A, "full disk")], A),
-        ("Account/a failed", [TransactionOperation("1", A, "odd")], A),
+        ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "crash")], A),
+        ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "full disk")], A),
+        ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "odd")], A),
         ("the transaction has no operation for Account/a", [], A),
         (
             "the actor type 'Ship' is not registered as a participant",

@@ -532,7 +532,7 @@ def test_newer_wal_format_is_rejected_but_not_reported_as_corruption(tmp_path, m
 def test_wal_directory_cannot_be_opened_twice(tmp_path):
     first = open_log(tmp_path)
     first.load()
-    with pytest.raises(StorageError, match="in use by another process"):
+    with pytest.raises(StorageError, match="in use by another process, or already open in this one"):
         open_log(tmp_path).load()
     first.append([b"x"])
     first.close()

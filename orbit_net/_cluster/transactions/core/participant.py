@@ -385,7 +385,7 @@ class ParticipantCore:
         except BaseException as error:
             self._failed(actor, error)
             # Other exception messages may contain private data, so they stay in the local log.
-            reason = f": {error}" if isinstance(error, InvocationFailed) else ""
+            reason = f": {error}" if isinstance(error, InvocationFailed) else "; the cause is in the log of its node"
             raise TransactionRefused(f"{actor} failed{reason}") from error
 
     def _behaviour(self, actor: AddressableReference) -> Behaviour:
