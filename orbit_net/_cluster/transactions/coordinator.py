@@ -401,7 +401,7 @@ class TransactionCoordinator(Openable):
             return
         if self.failure is not None:
             raise TransactionInDoubt(f"the coordinator {self.node_id} has failed: {self.failure}") from self.failure
-        raise ConfigurationError("the coordinator is not open: use it inside 'async with TransactionCoordinator(...)'")
+        raise ConfigurationError("the coordinator is not open: enter it, or the node that has it, with 'async with'")
 
     def _on_log_failed(self, error: StorageError) -> None:
         """Fail all waiting callers: only the log determines outcomes, and its contents are now unknown."""

@@ -36,10 +36,10 @@ if TYPE_CHECKING:
 class TransactionNode(Openable):
     """The two-phase commit components of one node: coordinator, participants, message sender and gRPC service.
 
-    Add its ``service`` to a gRPC server created with its ``server_settings``. Enter the node with ``async with`` before
-    the server listens: that recovers the logs and migrates SQLite logs of an earlier release. A directory with unknown
-    files and no logs is rejected. One that another node has used logs a warning, or is rejected if it has that node's
-    unfinished commits.
+    Add its ``service`` to a gRPC server. Unless the transport has its defaults, create that with ``server_settings``.
+    Enter the node with ``async with`` before the server listens: that recovers the logs and migrates SQLite logs of an
+    earlier release. A directory with unknown files and no logs is rejected. One that another node has used logs a
+    warning.
 
     Args:
         node_id: This node's ID.

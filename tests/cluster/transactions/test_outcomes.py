@@ -179,6 +179,11 @@ def node_in(folder, name):
     return node
 
 
+async def test_transaction_on_an_unopened_node_advises_entering_the_node(tmp_path):
+    with pytest.raises(ConfigurationError, match="the node that has it, with 'async with'"):
+        await node_in(tmp_path, "b").coordinator.begin_transaction()
+
+
 async def test_state_cannot_be_read_before_the_log_is_open(tmp_path):
     node = node_in(tmp_path, "b")
     with pytest.raises(ConfigurationError, match="async with"):
