@@ -5,6 +5,7 @@ import gc
 import itertools
 import json
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import anyio
 import pytest
@@ -233,6 +234,10 @@ def test_channel_with_abandoned_calls_reconnects_in_the_next_loop(anyio_backend_
     with sync.Server([Echo()], codec=RawCodec()) as server:
         channel = aio.insecure_channel(server.listen("127.0.0.1:0")[0])
         unary = channel.unary_unary(UNARY)
-        with pytest.warns(ResourceWarning, match="not closed"):
+        # On free-threaded Python, pytest.warns() sees only its own context, and a connection's tasks have another.
+        with patch("warnings.warn") as warn:
             anyio.run(main, False, backend=anyio_backend_name)
+        [(text, category)] = [call.args for call in warn.call_args_list]
+        assert category is ResourceWarning
+        assert "not closed" in text
         anyio.run(main, True, backend=anyio_backend_name)
