@@ -9,7 +9,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from importlib import import_module
 from types import ModuleType
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -459,7 +459,8 @@ async def test_channel_can_be_closed_from_another_event_loop():
     async with serving_aio(adapter) as (_, channel, _):
         await channel.channel_ready()
         pending = channel.unary_unary("/t/U")(b"")
-        thread = threading.Thread(target=anyio.run, args=(channel.close,))
+        # On free-threaded Python a thread inherits the context, in which anyio finds this event loop.
+        thread = threading.Thread(target=Context().run, args=(anyio.run, channel.close))
         thread.start()
         thread.join()
         assert await pending.code() is adapter.StatusCode.CANCELLED
