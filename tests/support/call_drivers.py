@@ -55,11 +55,12 @@ class Handlers:
 class Script:
     """A server that echoes a chat. After the request, and once ``proceed`` is set, it sends the replies and the status.
 
-    With the status None, the call stays open.
+    With the status None, the call stays open. With ``may_end``, the status waits for that event.
     """
 
     replies: tuple = ()
     status: Status | None = Status.OK
+    may_end: threading.Event | None = None
     proceed: threading.Event = field(default_factory=threading.Event)
     has_request: threading.Event = field(default_factory=threading.Event)
     ended: threading.Event = field(default_factory=threading.Event)
@@ -77,6 +78,8 @@ class Script:
                 await stream.send_message(Block(reply))
             if self.status is None:
                 await anyio.sleep_forever()
+            if self.may_end is not None:
+                await in_thread(self.may_end.wait, HANG)
             await stream.send_trailing_metadata(status=self.status, status_message="the end")
         finally:
             self.ended.set()

@@ -13,6 +13,7 @@ from grpclib.const import Status
 
 from orbit_net import sync
 from support.call_drivers import (
+    CONTROLS,
     THREADED,
     UNARY,
     WITH_BLOCKS,
@@ -161,10 +162,11 @@ async def test_handler_receives_directly_after_its_reader_was_cancelled(api, kin
             assert await in_thread(exchange, port, kind, requests()) == [[b"[[], [b'first', b'second']]"]], way
 
 
+@pytest.mark.parametrize("late_status", [False, True], ids=["prompt status", "late status"])
 @each_kind(UPLOAD, CHAT)
 @each_api(only=WITH_BLOCKS)
-async def test_waiting_reader_gets_all_replies_although_the_block_is_left(api, kind):
-    await leave_beside_reader(api, kind, "waiting")
+async def test_waiting_reader_gets_all_replies_although_the_block_is_left(api, kind, late_status):
+    await leave_beside_reader(api, kind, "waiting", late_status=late_status)
 
 
 @each_kind(UPLOAD, CHAT)
@@ -180,17 +182,26 @@ async def test_busy_reader_gets_the_other_replies_after_the_block(api):
     await leave_beside_reader(api, CHAT, "busy")
 
 
-async def leave_beside_reader(api, kind, reader):
-    script = Script(replies_of(kind, b"first", b"second", b"third"))
+async def leave_beside_reader(api, kind, reader, *, late_status=False):
+    """With ``late_status``, the server sends the status once the reader has every reply."""
+    has_all = threading.Event()
+    script = Script(replies_of(kind, b"first", b"second", b"third"), may_end=has_all if late_status else None)
+    expected = [*echo_of(kind, b"hello"), *script.replies]
     replies, was_left = [], anyio.Event()
 
     async def read():
         while (reply := await call.receive()) is not None:
             replies.append(bytes(reply.data))
+            if replies == expected:
+                has_all.set()
+                if api is CONTROLS["grpclib control"]:
+                    # A status that arrives alone wakes grpclib's exit first, which discards the end of the stream.
+                    # A further receive would then hang.
+                    return
             if reader == "busy":
                 await was_left.wait()
 
-    with script.serving() as port:
+    with script.serving() as port, anyio.fail_after(HANG):
         async with anyio.create_task_group() as tasks:
             async with api.call(port, kind) as call:
                 await call.send(b"hello", end=True)
@@ -201,7 +212,7 @@ async def leave_beside_reader(api, kind, reader):
                     await turns(STARTED)
                 script.proceed.set()
             was_left.set()
-    assert replies == [*echo_of(kind, b"hello"), *script.replies]
+    assert replies == expected
 
 
 # --- cancelling as cleanup ---
