@@ -8,7 +8,7 @@
 ``internal-RELEASE.txt``
     Subjects in the list of that release that were never meant for users and are exempt.
 
-``test_unreleased.py`` compares the default values.
+``test_defaults.py`` compares the default values.
 """
 
 from pathlib import Path

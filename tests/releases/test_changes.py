@@ -14,44 +14,25 @@ each of those entries, and now::
 If no program can show that the old result was wrong, the change breaks a right program, and must not be made.
 """
 
-import ast
 import os
-import re
 import subprocess
 import sys
 import tomllib
 from functools import cache
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 
 import orbit_net
+from support.changes import PROGRAMS, claims, outputs, without_program
 from support.previous_release import ACCEPTED
 from support.releases import COMMITS, ROOT, changelog_entries, changelog_sections, check_out
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 
-PROGRAMS = {
-    path: ast.get_docstring(ast.parse(path.read_text("utf-8")))
-    for path in sorted(Path(__file__).with_name("changes").glob("[a-z]*.py"))
-}
 PREVIOUS = {new: old for old, new in pairwise([*COMMITS, orbit_net.__version__]) if old not in ("0.2.0", new)}
 """For each version since 0.4.0, the release before it."""
-
-
-def claims(program):
-    return re.findall(r"^Changed in ([\d.]+): (.+)", PROGRAMS[program], re.MULTILINE)
-
-
-def outputs(program):
-    return dict(re.findall(r"^([\d.]+|now): (.+)", PROGRAMS[program], re.MULTILINE))
-
-
-def without_program(version, entries):
-    starts = tuple(start for program in PROGRAMS for named, start in claims(program) if named == version)
-    return [entry for entry in entries if not entry.startswith(starts)]
 
 
 @pytest.mark.parametrize(("version", "commit"), COMMITS.items())
@@ -65,13 +46,6 @@ def test_every_change_of_an_old_release_has_a_program(version):
     changed = changelog_entries(version, "Changed")
     assert changed
     assert without_program(version, changed) == []
-
-
-def test_every_changed_default_has_a_program():
-    declared = tomllib.loads(Path(__file__).with_name("unreleased.toml").read_text("utf-8"))
-    starts = tuple(start for start, table in declared.items() if table.get("defaults"))
-    entries = [entry for entry in changelog_entries(orbit_net.__version__) if entry.startswith(starts)]
-    assert without_program(orbit_net.__version__, entries) == []
 
 
 @pytest.mark.parametrize("version", list(PREVIOUS)[list(PREVIOUS).index("0.8.0") :])

@@ -99,18 +99,21 @@ def describe(public):
 
 
 def differences(old, new):
-    """Return ``SETTING = VALUE`` for each default that has changed, and each new one that is on.
+    """Return two sets of ``SETTING = VALUE``: the defaults that have changed, and the new ones that are on.
 
     A new function or class has none, since no program calls it yet. A settings object is reported in one line,
     however many parameters default to it.
     """
-    found = set()
+    changed, added = set(), set()
     for subject in old.keys() & new.keys():
         for setting, value in new[subject].items():
             before = old[subject].get(setting)
-            if value != before and (before is not None or value not in OFF):
-                found.add(f"{_short_name(subject, setting, new[subject])} = {value}")
-    return found
+            line = f"{_short_name(subject, setting, new[subject])} = {value}"
+            if before is None and value not in OFF:
+                added.add(line)
+            elif before not in (None, value):
+                changed.add(line)
+    return changed, added
 
 
 def _short_name(subject, setting, values):

@@ -89,10 +89,10 @@ GATE = (
     "docs/test_readme.py",
     "releases/test_actor_records.py",
     "releases/test_api.py",
+    "releases/test_defaults.py",
     "releases/test_generated_code.py",
     "releases/test_moved_modules.py",
     "releases/test_stored_",
-    "releases/test_unreleased.py",
     # Rules for the whole source and manual, which any change can break.
     "base/test_log_filter.py",
     "base/test_strict_json.py",
