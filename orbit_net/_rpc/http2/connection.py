@@ -381,7 +381,7 @@ class H2Connection:
         outbox = self.outbox
         pieces = outbox.take(budget)
         if outbox.data_frames:
-            self.guard.data_sent(outbox.data_frames)
+            self.guard.data_sent(outbox.data_frames, len(outbox.finished))
             outbox.data_frames = 0
         if outbox.finished:
             for stream in outbox.finished:

@@ -91,6 +91,9 @@ _UPDATES_PER_FRAME: Final = 4
 """Window updates that one of our DATA frames may legitimately cause: two each for stream and connection."""
 _UPDATES_PER_CALL: Final = 2
 """Window updates for a call that gets no DATA: grpcio grants credit as soon as it waits for a response."""
+_MAX_DUE_PINGS: Final = 100
+"""PINGs that earlier DATA frames can excuse. hyper sends its BDP probe when its program reads a frame, however late,
+and soon spaces them many seconds apart. Without a bound, one long stream would suspend the keepalive policy."""
 _SHORTEST_TIMEOUT: Final = 0.005
 """Seconds. A shorter timeout does not excuse a reset: a flood could attach one to each request."""
 UNSEEN_LAG: Final = 10.0
@@ -108,6 +111,7 @@ class FloodGuard:
 
     __slots__ = (
         "_control",
+        "_due_pings",
         "_due_updates",
         "_empty_run",
         "_lag",
@@ -136,6 +140,7 @@ class FloodGuard:
         self._resets = TokenBucket(limits.resets, limits.resets_per_second)
         self._control = TokenBucket(limits.control, limits.control_per_second)
         self._updates = TokenBucket(limits.control, limits.control_per_second)
+        self._due_pings = 0
         self._due_updates = 0
         self._empty_run = 0
 
@@ -180,7 +185,7 @@ class FloodGuard:
     def call_unserved(self) -> None:
         """Allow a reset and window updates for a call that was rejected from its headers alone, which cost little."""
         self.call_completed()
-        self.data_sent(1)
+        self.data_sent(1, ended=1)
 
     def control(self) -> None:
         """Count a frame that does no work for any call."""
@@ -201,6 +206,9 @@ class FloodGuard:
     def ping(self, *, calls: bool) -> None:
         """Count a PING. ``calls`` is whether the peer has open calls."""
         if self._strikes is not None:
+            if self._due_pings:
+                self._due_pings = min(self._due_pings, _MAX_DUE_PINGS) - 1
+                self.answered = True
             self._strikes.ping(self.now, calls=calls, answered=self.answered)
             self.answered = False
         self.rider()
@@ -214,8 +222,13 @@ class FloodGuard:
         elif not self._updates.take(self.now):
             raise _calm(f"more than {self.limits.control} unexpected WINDOW_UPDATE frames (FloodLimits.control)")
 
-    def data_sent(self, frames: int) -> None:
-        """Allow the window updates that ``frames`` of our DATA frames will cause."""
+    def data_sent(self, frames: int, ended: int = 0) -> None:
+        """Allow the window updates and PINGs that ``frames`` of our DATA frames will cause.
+
+        ``ended`` streams have ended in the same write. Their last frames excuse no later PING, so unary calls do not.
+        """
+        if frames > ended:
+            self._due_pings += frames - ended
         self._due_updates += frames * _UPDATES_PER_FRAME
         self.answered = True
 

@@ -19,6 +19,7 @@ from orbit_net._rpc.http2.frames import (
     pack_header,
     settings_frame,
 )
+from orbit_net._rpc.http2.small_frames import SmallFrameBudget
 
 if TYPE_CHECKING:
     from orbit_net._rpc.http2.hpack import HeaderEncoder
@@ -53,6 +54,7 @@ class Outbox:
         "low_water",
         "max_frame_size",
         "settings_due",
+        "small_frames",
         "window",
     )
 
@@ -71,6 +73,7 @@ class Outbox:
         self.low_water = settings.send_high_water // 2
         self.max_frame_size = DEFAULT_MAX_FRAME_SIZE
         self.settings_due = 0
+        self.small_frames = SmallFrameBudget()
         self.window = DEFAULT_WINDOW
 
     @property
@@ -118,6 +121,7 @@ class Outbox:
         """The peer allows ``increment`` more bytes on the connection."""
         self.window += increment
         self.grants += 1
+        self.small_frames.on_credit(self.window)
         # Blocked streams rejoin the rotation at its end, in order.
         if self.window > 0 and self._starved:
             self._ready.extend(self._starved.values())

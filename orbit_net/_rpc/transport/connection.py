@@ -53,6 +53,7 @@ from orbit_net._rpc.http2.keepalive import TOO_MANY_PINGS, PingStrikes, ServerKe
 from orbit_net._rpc.http2.limits import UNSEEN_LAG
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeoutSettings, StallBudget
 from orbit_net._rpc.http2.progress import PROGRESS_BYTES, PROGRESS_INTERVAL, confirm_arrival
+from orbit_net._rpc.http2.small_frames import TOO_MANY_DATA_FRAMES
 from orbit_net._rpc.transport.connection_timers import ConnectionTimers, UpkeepSettings
 from orbit_net._rpc.transport.delivery import Delivery, free_send_space
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
@@ -86,6 +87,10 @@ class MemoryBudget(Protocol):
 
     def credit_for(self, stream: Stream, size: int) -> int:
         """Return how much credit to grant now for the ``size`` bytes that a stream's message lacks."""
+
+
+class TooManyDataFrames(ConnectionLost):
+    """The peer ended the connection because it had too many small DATA frames unread."""
 
 
 class EventDispatcher:
@@ -185,10 +190,16 @@ class EventDispatcher:
             stream.fail(failure)
 
     def _goaway(self, error_code: int, debug: bytes) -> None:
-        error = None
+        error: ConnectionLost | None = None
         # gRFC A8: only ENHANCE_YOUR_CALM with this exact debug data is about our keepalive pings.
         calm = error_code == ErrorCodes.ENHANCE_YOUR_CALM
-        if error_code != ErrorCodes.NO_ERROR:
+        if calm and debug == TOO_MANY_DATA_FRAMES:
+            error = TooManyDataFrames(
+                "the peer ended the connection with ENHANCE_YOUR_CALM: too_many_data_frames (it had too many small "
+                "messages unread; send fewer and larger ones, or give the peer a larger connection window: in tonic, "
+                "initial_connection_window_size without http2_adaptive_window)"
+            )
+        elif error_code != ErrorCodes.NO_ERROR:
             text = debug[:128].decode("utf-8", "replace")
             error = ConnectionLost(
                 f"the peer ended the connection with {_name(error_code)}{': ' + text if text else ''}"

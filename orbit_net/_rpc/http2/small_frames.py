@@ -1,0 +1,68 @@
+"""The budget for small DATA frames that writing each message at once adds to a connection. Sans-IO.
+
+Rust's h2, and so hyper and tonic, charges each unread DATA frame what its payload lacks of 256 bytes. Padding does not
+help. When the sum exceeds half of its connection window, it ends the connection with ``too_many_data_frames``. With a
+window of 64 KiB, that takes only 145 frames of 29 bytes.
+
+A sender sees neither which library its peer uses nor what the peer has read, so it estimates that sum for every peer.
+Within the budget, a message is written at once. Beyond it, the message stays queued until the event loop next runs, and
+shares a frame with those that follow. Nothing waits for a timer, so a sender that awaits between its messages still
+sends a frame for each, and can overrun its peer.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from orbit_net._rpc.http2.frames import DEFAULT_WINDOW
+
+TOO_MANY_DATA_FRAMES: Final = b"too_many_data_frames"
+"""The debug data of h2's GOAWAY."""
+_FULL_SIZE: Final = 256
+"""Bytes of payload from which h2 charges nothing for a frame."""
+_WINDOW_SHARE: Final = 3 / 8
+"""The budget as a part of the peer's window. The rest of h2's half is for the small frames that are not charged."""
+_REFILL_TIME: Final = 60.0
+"""Seconds in which the budget refills without credit, which may be rare. A fast refill overruns a peer that lags."""
+_PAUSE: Final = 0.01
+"""Seconds without a small message after which the next one is free: its sender may be blocking between messages."""
+
+
+class SmallFrameBudget:
+    """Estimates the peer's charge for the unread small frames of one connection."""
+
+    __slots__ = ("_charge", "_last_at", "_peak_window", "_smallest")
+
+    def __init__(self) -> None:
+        self._charge = 0.0
+        self._last_at = 0.0
+        self._peak_window = DEFAULT_WINDOW
+        self._smallest = _FULL_SIZE - 1
+
+    def spend(self, size: int, now: float) -> bool:
+        """Charge a frame of ``size`` bytes. Return False instead if its message has to share a frame."""
+        if size >= _FULL_SIZE:
+            return True
+        budget = self._peak_window * _WINDOW_SHARE
+        elapsed = now - self._last_at
+        self._last_at = now
+        self._charge -= budget * elapsed / _REFILL_TIME
+        if self._charge < 0.0:  # hot path: cheaper than max()
+            self._charge = 0.0
+        if elapsed >= _PAUSE:
+            return True
+        if self._charge + _FULL_SIZE > budget:
+            return False
+        self._charge += _FULL_SIZE - size
+        if size < self._smallest:
+            self._smallest = size
+        return True
+
+    def on_credit(self, window: int) -> None:
+        """Refund the frames that the peer must have read, now that the send window has grown to ``window``."""
+        if window > self._peak_window:  # an enlarged window says nothing about what was read
+            self._peak_window = window
+            return
+        # At worst, all unread bytes are in the smallest frames.
+        unread_frames = (self._peak_window - window) / self._smallest
+        self._charge = min(self._charge, unread_frames * (_FULL_SIZE - self._smallest))
