@@ -10,6 +10,7 @@ WINDOWS := .tools/windows
 # What trio, pytest and zoneinfo also need on Windows. cffi is compiled.
 WINDOWS_PACKAGES := cffi pycparser colorama==0.4.6 tzdata
 TONIC := tests/interop/tonic
+NEWEST_TONIC := .tools/tonic-newest
 NPM := npm ci --silent --no-audit --no-fund --ignore-scripts --fetch-retries=1 --fetch-timeout=20000
 # Outside the checkout, so that a fresh clone does not compile tonic's dependencies again.
 CARGO_CACHE := $${XDG_CACHE_HOME:-$$HOME/.cache}/orbit_net/tonic
@@ -23,7 +24,7 @@ DOWNLOAD_PURE := $(PIP) download -q --only-binary=:all: --platform=any --impleme
 # and the other environments are rebuilt whenever .venv is.
 IF_STALE := $(shell [ "$$(pwd -P)" = "$$(cat .venv/ready 2> /dev/null)" ] && [ -x $(PURE)/python ] || echo stale-environment)
 
-.PHONY: stale-environment stale-wheel node-tools go-programs tonic-peer
+.PHONY: stale-environment stale-wheel node-tools go-programs tonic-peer tonic-newest
 
 # The compiled tests hold their former paths too.
 stale-environment:
@@ -151,8 +152,21 @@ tonic-peer:
 	touch $@
 
 # A separate step, so that a compile error is not taken for a missing registry.
-.tools/tonic/installed: .tools/tonic/fetched $(wildcard $(TONIC)/*.rs $(TONIC)/src/*.rs protos/orbit/*/*.proto)
+.tools/tonic/installed: .tools/tonic/fetched $(wildcard $(TONIC)/*.rs $(TONIC)/*.proto $(TONIC)/src/*.rs protos/orbit/*/*.proto)
 	$(CARGO) clean -q --offline --manifest-path $(TONIC)/Cargo.toml --package orbit-peer # it may be another checkout's
 	$(CARGO) build -q --offline --manifest-path $(TONIC)/Cargo.toml
 	cp "$(CARGO_CACHE)/debug/orbit-peer" $(@D)
 	touch $@
+
+# Builds a copy of the peer without its pins: tonic and prost may take a new major version, and tonic chooses h2.
+# The copy is as deep in the checkout as the original, so that it finds the protos.
+tonic-newest: .venv-full/installed ## run the tonic tests against the newest tonic and h2
+	rm -rf $(NEWEST_TONIC)
+	mkdir -p $(NEWEST_TONIC)/source
+	cp -R $(TONIC)/build.rs $(TONIC)/*.proto $(TONIC)/src $(NEWEST_TONIC)/source
+	sed -E -e '/^(h2|rust-version) /d' -e '/^(tonic|prost|protox)/s/"=/">=/' -e 's/"=/"/' -e 's/"orbit-peer"/"newest-peer"/' \
+		$(TONIC)/Cargo.toml > $(NEWEST_TONIC)/source/Cargo.toml
+	$(CARGO) build -q --manifest-path $(NEWEST_TONIC)/source/Cargo.toml
+	@$(CARGO) tree -q --manifest-path $(NEWEST_TONIC)/source/Cargo.toml --depth 0 -p tonic -p hyper -p h2
+	cp "$(CARGO_CACHE)/debug/newest-peer" $(NEWEST_TONIC)/orbit-peer
+	TEST_ORBIT_NET_TONIC=$(NEWEST_TONIC) $(BIN)/pytest -q tests/interop/test_tonic*.py

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import anyio
 
-PEER = Path(__file__).parents[2] / ".tools/tonic" / "orbit-peer"
-"""Where ``make interop`` builds it."""
+PEER = Path(__file__).parents[2] / os.environ.get("TEST_ORBIT_NET_TONIC", ".tools/tonic") / "orbit-peer"
+"""Where ``make interop`` builds it. ``make tonic-newest`` names another folder."""
 
 _PATIENCE = 40.0
 

@@ -2,6 +2,7 @@
 
 use crate::{
     events::{self, node, say, say_status},
+    lag::Lag,
     options::Options,
     proto::{
         consensus::{
@@ -19,7 +20,7 @@ use crate::{
             transaction_message_proto::MessageType, transaction_service_client::TransactionServiceClient,
         },
     },
-    watched,
+    rows, watched,
 };
 use serde_json::json;
 use std::{collections::HashSet, error::Error, time::Duration};
@@ -38,6 +39,7 @@ pub async fn run(options: &mut Options) -> Done {
         "append" => append(channel, options).await,
         "broadcast" => broadcast(channel, options).await,
         "check" => check(channel, options).await,
+        "download" => rows::download(channel, options).await,
         "idle" => idle(channel, options).await,
         "info" => info(channel, options).await,
         "invoke" => invoke(channel, options).await,
@@ -67,6 +69,7 @@ async fn invoke(channel: Channel, options: &mut Options) -> Done {
     let arguments = options.text("arguments", r#"[{"value": 5, "type_name": "dynamic"}]"#);
     let count = options.get("count", 1)?;
     let patience = options.seconds("patience", 30.0)?;
+    let lag = Lag::of(options)?;
     let mut client = ConnectionServiceClient::new(channel);
     if options.get("zstd", false)? {
         client = client.accept_compressed(Zstd).send_compressed(Zstd);
@@ -84,7 +87,7 @@ async fn invoke(channel: Channel, options: &mut Options) -> Done {
     for id in 1..=count {
         questions.send(question(id, &actor, &key, &method, &arguments))?;
     }
-    read_answers(answers, (1..=count).collect(), patience).await?;
+    read_answers(answers, (1..=count).collect(), patience, lag).await?;
     drop(questions);
     Ok(())
 }
@@ -111,7 +114,12 @@ fn question(message_id: i64, actor: &str, key: &str, method: &str, arguments: &s
 }
 
 /// Reads until every question has its answer. An answer is known by its id alone, and an `ErrorProto` is none.
-async fn read_answers(mut answers: Streaming<MessageProto>, mut open: HashSet<i64>, patience: Duration) -> Done {
+async fn read_answers(
+    mut answers: Streaming<MessageProto>,
+    mut open: HashSet<i64>,
+    patience: Duration,
+    mut lag: Lag,
+) -> Done {
     let until = Instant::now() + patience;
     while !open.is_empty() {
         let Ok(read) = timeout_at(until, answers.message()).await else {
@@ -128,6 +136,7 @@ async fn read_answers(mut answers: Streaming<MessageProto>, mut open: HashSet<i6
         if answered {
             open.remove(&message.message_id);
         }
+        lag.wait().await;
     }
     Ok(())
 }
@@ -153,6 +162,7 @@ async fn check(channel: Channel, options: &mut Options) -> Done {
 async fn watch(channel: Channel, options: &mut Options) -> Done {
     let service = options.text("service", "orbit");
     let count = options.get("count", usize::MAX)?;
+    let mut lag = Lag::of(options)?;
     options.done()?;
     let mut states = HealthServiceClient::new(channel).watch(HealthCheckRequest { service }).await?.into_inner();
     for _ in 0..count {
@@ -161,6 +171,7 @@ async fn watch(channel: Channel, options: &mut Options) -> Done {
             return Ok(());
         };
         say_health(&state);
+        lag.wait().await;
     }
     Ok(())
 }

@@ -8,9 +8,11 @@
 
 mod client;
 mod events;
+mod lag;
 mod options;
 mod proto;
 mod raft;
+mod rows;
 mod server;
 mod watched;
 

@@ -11,3 +11,6 @@ pub mod transactions {
 pub mod consensus {
     tonic::include_proto!("orbit.consensus");
 }
+pub mod rows {
+    tonic::include_proto!("rows");
+}

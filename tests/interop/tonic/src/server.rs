@@ -2,9 +2,11 @@
 
 use crate::{
     events::{self, say},
+    lag::Lag,
     options::Options,
     proto::{
         consensus::raft_consensus_server::RaftConsensusServer,
+        rows::rows_server::RowsServer,
         shared::{
             ConnectionInfoRequestProto, ConnectionInfoResponseProto, HealthCheckRequest, HealthCheckResponse,
             InvocationRequestProto, InvocationResponseErrorProto, InvocationResponseProto, MessageContentProto,
@@ -21,6 +23,7 @@ use crate::{
         },
     },
     raft::Raft,
+    rows::Store,
 };
 use serde_json::{Value, json};
 use std::{
@@ -41,7 +44,9 @@ pub async fn run(options: &mut Options) -> Result<(), Box<dyn Error>> {
     let name = options.text("node", "default:orbit-rs");
     let ping = options.seconds("interval", 30.0)?;
     let patience = options.seconds("timeout", 10.0)?;
-    let mut connection = ConnectionServiceServer::new(Connection { old });
+    let adaptive = options.get("adaptive", false)?;
+    let lag = Lag::of(options)?;
+    let mut connection = ConnectionServiceServer::new(Connection { old, lag });
     if options.get("zstd", false)? {
         connection = connection.accept_compressed(Zstd).send_compressed(Zstd);
     }
@@ -52,7 +57,9 @@ pub async fn run(options: &mut Options) -> Result<(), Box<dyn Error>> {
         .http2_keepalive_interval(Some(ping))
         .http2_keepalive_timeout(Some(patience))
         .tcp_keepalive(Some(Duration::from_secs(10)))
+        .http2_adaptive_window(Some(adaptive))
         .add_service(connection)
+        .add_service(RowsServer::new(Store { lag }))
         .add_service(HealthServiceServer::new(Health))
         .add_service(TransactionServiceServer::new(Transactions { started: Instant::now() }))
         .add_service(RaftConsensusServer::new(Raft::new(&name)))
@@ -74,6 +81,7 @@ async fn closed() {
 
 struct Connection {
     old: bool,
+    lag: Lag,
 }
 
 #[tonic::async_trait]
@@ -87,6 +95,7 @@ impl ConnectionService for Connection {
         let mut questions = request.into_inner();
         let (answers, stream) = mpsc::unbounded_channel();
         let answer = if self.old { echo } else { invoked };
+        let mut lag = self.lag;
         tokio::spawn(async move {
             while let Ok(Some(message)) = questions.message().await {
                 say("message", events::message(&message));
@@ -95,6 +104,7 @@ impl ConnectionService for Connection {
                 {
                     break;
                 }
+                lag.wait().await;
             }
         });
         Ok(Response::new(UnboundedReceiverStream::new(stream)))

@@ -52,11 +52,12 @@ pub async fn channel(options: &mut Options) -> Result<Channel, Box<dyn Error>> {
     let target = options.target.clone();
     let endpoint = Endpoint::from_shared(format!("http://{target}"))?
         .connect_timeout(Duration::from_secs(5))
+        .timeout(Duration::from_secs(30))
         .http2_keep_alive_interval(options.seconds("interval", 30.0)?)
         .keep_alive_timeout(options.seconds("timeout", 10.0)?)
         .keep_alive_while_idle(true)
         .tcp_keepalive(Some(Duration::from_secs(10)))
-        .http2_adaptive_window(true);
+        .http2_adaptive_window(options.get("adaptive", true)?);
     let connect = tower::service_fn(move |_| {
         let target = target.clone();
         async move {
