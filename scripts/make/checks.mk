@@ -88,8 +88,12 @@ release-tier: .venv-full/group-integrations .tools/datadog/installed .tools/bett
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=release --ignore=tests/interop \
 		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop=tests/cluster/)
 
-upgrade: .venv-full/installed ## run the previous release's examples and public tests: TESTS=path FROM=0.4.0
-	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) $(TESTS)
+# With TESTS, a test whose program is not installed skips itself, and the report says so.
+UPGRADE_PROGRAMS := .venv-full/group-integrations .venv-full/group-docs .tools/datadog/installed .tools/betterproto1/installed \
+	node-tools go-programs tonic-peer
+upgrade: .venv-full/installed $(if $(TESTS)$(filter gate quick,$(TIER)),,$(UPGRADE_PROGRAMS)) ## run the previous release's tests, unedited: TESTS=path TIER=quick FROM=0.7.0
+	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) \
+		$(addprefix --tier=,$(TIER)) $(TESTS)
 
 changes: .venv-full/installed ## run the programs that show a wrong result, now and on the release before its change
 	$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES) $(call pick,$(RECENT_CHANGES))
