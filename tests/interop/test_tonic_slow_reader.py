@@ -27,8 +27,10 @@ pytestmark = [pytest.mark.anyio, pytest.mark.gate, pytest.mark.skipif(bool(missi
 
 PRODUCTION = {"adaptive": "true", "lag": 0.02, "lag_count": 10}
 """A reader that falls behind a burst, and then catches up. About 145 unread rows in frames of their own overrun it."""
-DEFAULT_WINDOWS = {"adaptive": "false", "lag": 0.08, "lag_count": 10}
-"""It takes 2,300 such rows to overrun this as a server, and 11,500 as a client."""
+DEFAULT_SERVER = {"adaptive": "false", "lag": 0.05, "lag_count": 10}
+"""A server that 2,300 such rows overrun."""
+DEFAULT_CLIENT = {"adaptive": "false", "lag": 0.18, "lag_count": 10}
+"""A client that 11,500 such rows overrun."""
 BACKLOG = {"adaptive": "true", "lag": 0.05, "count": 40}
 """A client that reads for 2 s after the last message was sent, in which hyper sends more than three pings."""
 
@@ -64,7 +66,7 @@ async def serving(service, caplog):
 
 @pytest.mark.parametrize("streams", [1, 10])
 @pytest.mark.parametrize(
-    ("reader", "total"), [(PRODUCTION, 1_000), (DEFAULT_WINDOWS, 5_000)], ids=["adaptive", "default"]
+    ("reader", "total"), [(PRODUCTION, 1_000), (DEFAULT_SERVER, 5_000)], ids=["adaptive", "default"]
 )
 async def test_upload_reaches_a_slow_server(api, reader, total, streams):
     each = total // streams
@@ -79,7 +81,7 @@ async def test_upload_reaches_a_slow_server(api, reader, total, streams):
 
 @pytest.mark.parametrize("streams", [1, 10])
 @pytest.mark.parametrize(
-    ("reader", "total"), [(PRODUCTION, 1_000), (DEFAULT_WINDOWS, 15_000)], ids=["adaptive", "default"]
+    ("reader", "total"), [(PRODUCTION, 1_000), (DEFAULT_CLIENT, 15_000)], ids=["adaptive", "default"]
 )
 async def test_download_reaches_a_slow_client(api, caplog, reader, total, streams):
     each = total // streams
