@@ -1,7 +1,8 @@
 """Keeps a draining node's actors while the application's calls are open, because their handlers may need them.
 
 A node waits up to ``drain.handlers`` for those calls. That delays ``on_deactivate``, ``on_drain`` and the peers that
-stop with it, while new calls keep arriving. So the default is 0.
+stop with it, while new calls keep arriving. So the default is 0. It does not wait for a call that has registered
+``on_drain``, since that call may be waiting for the node.
 
 A *plain* node needs its server for nothing else: it has no peers, etcd, Raft, transactions or ``on_deactivate``. Its
 server starts to drain during the wait, so that no new call arrives, and it allows a few seconds by default. The actor
@@ -57,7 +58,7 @@ class RunningCalls:
             tasks.cancel_scope.deadline = max(until, anyio.current_time() + default)
             if is_plain:
                 tasks.start_soon(self._drain_server, tasks.cancel_scope, until)
-            await _wait_while(self.calls)
+            await _wait_while(self.calls if is_plain else self._independent_calls)
             tasks.cancel_scope.cancel()
         self.warn_if_stranded()
 
@@ -82,6 +83,8 @@ class RunningCalls:
         await _wait_while(lambda: self._parts.actors._service._sessions and self._busy_actors())
         if self._has_hooks():  # those methods have added one, so the node is not plain
             wait.deadline = until
+            await _wait_while(self._independent_calls)
+            wait.cancel()
         else:
             self.draining_since = anyio.current_time()
             await self._server.drain(inf)  # it keeps draining when this is cancelled
@@ -95,6 +98,10 @@ class RunningCalls:
         if pool is None:
             return []
         return [call for call in pool.calls if not is_essential(call.method) and call not in self._server._closers]
+
+    def _independent_calls(self) -> list[ServerStream[Any, Any]]:
+        """Return the calls that can end before the server drains."""
+        return [call for call in self.calls() if not call._call_state.watches_drain]
 
     def _has_peers(self) -> bool:
         return any(info.id != self._parts.node_id for info in self._parts.directory.nodes)

@@ -719,3 +719,33 @@ async def test_leader_does_not_offer_its_leadership_to_a_voter_that_has_stopped(
             cluster[followers[0]].leave()
         cluster[leader].leave()
         await within(1, lambda: not cluster[leader].raft.is_leader() or caplog.text.count("'leadership' finished") == 2)
+
+
+class Feed(Desk):
+    async def _handle(self, stream):
+        note = await stream.recv_message()
+        self.started += 1
+        if note.service == "drain":
+            draining = anyio.Event()
+            stream.on_drain(draining.set)
+            await draining.wait()
+        else:
+            await anyio.sleep(float(note.service))
+            await current_node().actors.ref("Counter", 1).invoke("add")
+        await stream.send_message(note)
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("method", METHODS)
+async def test_configured_wait_covers_late_calls_but_no_call_that_ends_on_drain(running, method):
+    feed = Feed()
+    async with running("a", "static", services=[feed], prepare=with_drain(handlers=20)) as cluster:
+        await start_call(cluster, feed, method, "drain", actor=Saving)
+        cluster.tasks.start_soon(feed.call, cluster.address("a"), "Unary", 2)
+        await within(1, lambda: feed.started == 2)
+        with anyio.fail_after(6):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(cluster["a"].drain)
+                await anyio.sleep(1)
+                await feed.call(cluster.address("a"), "Unary", 3)
+        assert feed.results == ["2", "3", "drain"]
