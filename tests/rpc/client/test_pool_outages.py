@@ -210,6 +210,31 @@ async def test_calls_are_rejected_once_the_probes_of_a_hung_server_have_stalled(
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("timeout", [2, 5, 30])
+async def test_calls_keep_failing_fast_while_all_handlers_hang(timeout):
+    waits = []
+
+    async def call():
+        waits.extend((await together(1, site.stub.unary, b"inf", timeout=timeout))[1])
+
+    async with pooled() as site:
+        await together(5, site.stub.unary, b"inf", timeout=0.5)
+        async with anyio.create_task_group() as tasks:
+            for _ in range(100):
+                tasks.start_soon(call)
+                await anyio.sleep(0.1)
+        assert waits.count(0) >= 90
+        assert len(site.service.starts) <= 5 + 10
+
+
+async def test_calls_wait_again_once_a_slow_probe_has_succeeded():
+    async with pooled() as site, anyio.create_task_group() as tasks:
+        await restart(site)
+        tasks.start_soon(together, 3, site.stub.unary, b"1")
+        await anyio.sleep(1.1)
+        assert (await together(10, site.stub.unary, b"1"))[1] == []
+
+
 # --- one hung actor ----------------------------------------------------------------------------------
 
 HUNG, HEALTHY = (AddressableReference("Account", StringKey(key)) for key in ("hung", "healthy"))

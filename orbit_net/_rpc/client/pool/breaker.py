@@ -45,7 +45,8 @@ class BreakerPolicy:
     An open circuit rejects calls for the time ``isolation``. The pool then tries to connect in the background, and
     reopens the circuit if that fails. Otherwise the circuit is half-open: one call at a time is allowed, and each
     success doubles that limit. Further calls wait, within their timeouts, and one of them starts every 0.25 s even
-    without a success. A streaming call is a success as soon as the server responds, however it ends.
+    without a success. Once three have started, new calls are rejected until the first success. A streaming call is a
+    success as soon as the server responds, however it ends.
 
     Args:
         failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit. A timeout of a
@@ -80,6 +81,8 @@ _CLOSED, _HALF_OPEN = BreakerState.CLOSED, BreakerState.HALF_OPEN  # hot path: l
 
 _NEW_PROBE: Final = 0.5
 """Seconds that a probe gets to connect while calls wait for it: TCP, TLS and SETTINGS at a round trip of 150 ms."""
+_FIRST_PROBES: Final = 3
+"""Probes that may start before the first success while new calls still wait: one or two may be slow by chance."""
 
 
 class CircuitBreaker:
@@ -158,7 +161,13 @@ class CircuitBreaker:
         return now < self._last_probe + _NEW_PROBE
 
     def is_stalled(self, now: float) -> bool:
-        """Return whether as many probes as open a circuit have brought no success, for as long as an isolation."""
+        """Return whether the peer's handlers seem to hang.
+
+        Before the first success, a few unanswered probes show that. Otherwise it takes as many as open a circuit, for
+        as long as an isolation.
+        """
+        if self._allowance == 1 and self._unanswered >= _FIRST_PROBES:
+            return True
         return self._unanswered >= self._policy.failures and now >= self._unanswered_since + self._policy.isolation
 
     @property
