@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.lifecycle import Openable, exit_block
 from orbit_net._base.validation import invalid_argument
 
 if TYPE_CHECKING:
@@ -102,10 +103,14 @@ async def _opened(lives: Iterable[Life]) -> AsyncIterator[list[Any]]:
         for life in lives:
             made = life if isinstance(life, Openable) else life()
             opened.append(await made.open())
-            stack.push_async_callback(made.aclose)
+            stack.push_async_exit(partial(_close, made))
             if hasattr(made, "drain"):
                 await stack.enter_async_context(_draining(made.drain))
         yield opened
+
+
+async def _close(life: Openable, _kind: object, error: BaseException | None, _trace: object) -> None:
+    await exit_block(life.aclose(), error)
 
 
 @asynccontextmanager

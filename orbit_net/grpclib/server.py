@@ -14,6 +14,7 @@ from grpclib.protocol import H2Protocol
 
 from orbit_net import server
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.lifecycle import exit_block
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib._buffers import returning_bytes
 from orbit_net.grpclib._connecting import asyncio_loop
@@ -259,7 +260,7 @@ class Server(grpclib.server.Server):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
-        await self.wait_closed()
+        await exit_block(self.wait_closed(), error)
 
     def __repr__(self) -> str:
         return f"<grpclib {self.__served!r}>"

@@ -7,8 +7,11 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Self
 
+import anyio
+
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.closing import BackgroundClose
+from orbit_net._base.aio.user_errors import is_scope_cancelled, leaves_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -74,7 +77,30 @@ class Openable:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.aclose()
+        await exit_block(self.aclose(), error)
+
+
+async def exit_block(cleanup: Awaitable[object], error: BaseException | None) -> bool:
+    """Await the ``cleanup`` of an ``async with`` block that has ended with ``error``. Return whether it has finished.
+
+    The cancellation of a scope does not replace that error: the scope would absorb it, and the failed block would look
+    successful. That cancellation recurs at the next await. asyncio's ``Task.cancel()`` does not, and propagates.
+    """
+    try:
+        await cleanup
+    except BaseException as raised:
+        if error is None or not _is_from_scope(raised):
+            raise
+        return False
+    return True
+
+
+def _is_from_scope(error: BaseException) -> bool:
+    try:
+        cancellation = anyio.get_cancelled_exc_class()
+        return is_scope_cancelled() and all(isinstance(leaf, cancellation) for leaf in leaves_of(error))
+    except RuntimeError:  # the event loop has ended
+        return False
 
 
 class RootResource:

@@ -48,6 +48,11 @@ def is_cancelled() -> bool:
     """Return whether an enclosing cancel scope is cancelled."""
     if cancelled_once and (task_scope.get() in cancelled_once or anyio.get_current_task().id in cancelled_once):
         return True
+    return is_scope_cancelled()
+
+
+def is_scope_cancelled() -> bool:
+    """Return whether the next checkpoint raises a scope's cancellation. False in a handler's shielded cleanup."""
     return anyio.current_effective_deadline() == float("-inf")
 
 

@@ -376,7 +376,7 @@ class OrbitNode(Openable):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._is_crashing = isinstance(error, Exception)
-        await self.aclose()
+        await super().__aexit__(kind, error, trace)
 
     async def aclose(self) -> None:
         """Stop the node immediately. Call :meth:`drain` first for a graceful shutdown."""

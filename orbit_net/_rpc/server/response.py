@@ -169,7 +169,7 @@ def checked_status(status: Any, message: Any) -> Status:
 
 
 def only_grpc_error(error: BaseException) -> GRPCError | None:
-    """Return the GRPCError that a handler raised, unwrapping single-exception groups. None for an RpcError."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+    """Return a handler's GRPCError, or the first in a group of only such errors. None for an RpcError."""
+    while isinstance(error, BaseExceptionGroup) and all(map(only_grpc_error, error.exceptions)):
         error = error.exceptions[0]
     return error if isinstance(error, GRPCError) and not isinstance(error, RpcError) else None

@@ -13,6 +13,7 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.aio.backend import any_loop_runs, current_backend, loop_caller
 from orbit_net._base.aio.closing import Caller, run_close
+from orbit_net._base.aio.lifecycle import exit_block
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._rpc.client.betterproto_compat import CallMaker
 from orbit_net.client import Connectivity
@@ -365,8 +366,8 @@ class Channel(base.Channel, CallMaker):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, exc_type: object, exc_val: object, exc_tb: object) -> None:
-        await self.close()
+    async def __aexit__(self, exc_type: object, exc_val: Any, exc_tb: object) -> None:
+        await exit_block(self.close(), exc_val)
 
     def __del__(self) -> None:
         if not self._closing and self._create is not None:
