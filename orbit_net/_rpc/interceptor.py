@@ -213,6 +213,11 @@ class CallHooks(Generic[BuiltIn]):
         self.sees_metadata: object = built_in.listeners
         self.sees_messages: object = built_in.listeners
 
+    @property
+    def sees_sent(self) -> bool:
+        """Whether :meth:`sent` may run a hook, which then needs the message object and not only its encoding."""
+        return bool(self.built_in.listeners or (self.own is not None and self.own.sending))
+
     async def sent(self, message: Any) -> Any:
         """Return what to send for an outgoing message."""
         if self.built_in.listeners:

@@ -173,7 +173,15 @@ def test_hook_gets_the_original_of_an_unchanged_message():
     assert seen == messages * 2
 
 
-@pytest.mark.parametrize("interceptors", [(), (waiting,)])
+async def reading_replies(call, proceed):
+    async def read(reply):
+        return reply
+
+    call.on_receive(read)
+    await proceed(call)
+
+
+@pytest.mark.parametrize("interceptors", [(), (waiting,), (reading_replies,)])
 def test_blocking_generator_runs_ahead_of_a_call_without_hooks(interceptors):
     threads = []
 

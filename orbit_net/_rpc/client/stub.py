@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, Self, TypedDict
 from grpclib.const import Cardinality
 
 from orbit_net._base.aio.backend import mark_coroutine_function
+from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, remaining, timeout_of
@@ -253,13 +254,13 @@ class BidiResponseStream(ResponseStream[Reply]):
 
     async def _send(self) -> None:
         try:
-            await self._call.send_request()
-        except BaseException:
-            # The sender has not started, so the call cannot be resumed.
-            self._call.close()
+            await self._call._stream_to_receive()  # noqa: SLF001 - opens the call, or resumes a cancelled wait for that
+            if not self._sent:  # another task may have waited too
+                self._call.start_sender(self._request)
+                self._sent = True
+        except Exception:
+            await failure_checkpoint()
             raise
-        self._call.start_sender(self._request)
-        self._sent = True
 
 
 @set_module("orbit_net.client")

@@ -1,0 +1,157 @@
+"""A cancelled task does not end its request, so that a server never takes a partial upload for a whole one."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+import trio
+from grpclib.const import Cardinality
+
+from orbit_net.client import Channel
+from orbit_net.grpclib.client import Channel as GrpclibChannel
+from orbit_net.server import Server
+from orbit_net.testing import MemoryNetwork
+from support.echo import Echo, EchoStub, RawCodec
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+ROWS = [b"1", b"2", b"3"]
+
+
+class Store(Echo):
+    def __init__(self):
+        self.committed = []
+
+    async def sum(self, requests):
+        self.committed.append([row async for row in requests])
+        return b""
+
+    async def chat(self, stream):
+        await stream.send_message(await self.sum(stream))
+
+
+@asynccontextmanager
+async def connected(store, delay=0):
+    async def connect():
+        await anyio.sleep(delay)
+        return await network.connect("store:1")
+
+    async with Server([store], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
+        network = MemoryNetwork(tasks)
+        network.serve("store:1", server.serve_stream)
+        async with Channel("store:1", codec=RawCodec(), connector=connect) as channel:
+            yield channel
+            await anyio.sleep(1)
+        tasks.cancel_scope.cancel()
+
+
+async def as_argument(stub, rows):
+    await stub.sum(rows)
+
+
+async def in_a_nested_task(stub, rows):
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(as_argument, stub, rows)
+
+
+async def bidirectional(stub, rows):
+    async with stub.chat(rows) as replies:
+        await anext(replies)
+
+
+async def by_hand(stub, rows):
+    async with stub.chat() as stream:
+        async for row in rows:
+            await stream.send_message(row)
+        await stream.end()
+
+
+async def produce(send, error):
+    async with send:
+        for row in ROWS:
+            await send.send(row)
+        await anyio.sleep(1)
+        if error:
+            raise error
+
+
+@pytest.mark.parametrize("upload", [as_argument, in_a_nested_task, bidirectional, by_hand])
+@pytest.mark.parametrize("is_native", [False, True])
+async def test_upload_is_committed_only_if_its_producer_has_finished(anyio_backend_name, upload, is_native):
+    async def run(stub, error):
+        on_trio = anyio_backend_name == "trio"
+        send, rows = trio.open_memory_channel(0) if is_native and on_trio else anyio.create_memory_object_stream(0)
+        with rows:
+            if is_native and not on_trio:
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(produce(send, error))
+                    await upload(stub, rows)
+            else:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(produce, send, error)
+                    await upload(stub, rows)
+
+    store = Store()
+    async with connected(store) as channel:
+        for _ in range(6):  # trio shuffles its tasks
+            with pytest.RaisesGroup(OSError):
+                await run(EchoStub(channel), OSError())
+        await run(EchoStub(channel), None)
+    assert store.committed == [ROWS]
+
+
+@pytest.fixture(params=["alone", "with a message"])
+def cancel_and_end(request):
+    async def run(scope, stream):
+        await stream.send_request()
+        scope.cancel()
+        await stream.send_message(b"1", end=request.param != "alone")
+        if request.param == "alone":
+            await stream.end()
+
+    return run
+
+
+async def test_end_is_not_sent_if_the_cancellation_leaves_the_block(cancel_and_end):
+    store = Store()
+    async with connected(store) as channel:
+        with anyio.CancelScope() as scope:
+            async with EchoStub(channel).chat() as stream:
+                await cancel_and_end(scope, stream)
+    assert scope.cancelled_caught
+    assert store.committed == []
+
+
+@pytest.mark.parametrize("reads_on", [False, True])
+async def test_end_is_sent_if_the_call_outlives_the_cancellation(cancel_and_end, reads_on):
+    store = Store()
+    async with connected(store) as channel, EchoStub(channel).chat() as stream:
+        with anyio.CancelScope() as scope:
+            await cancel_and_end(scope, stream)
+        if reads_on:
+            assert await stream.recv_message() == b""
+    assert store.committed == [[b"1"]]
+
+
+async def test_end_of_the_grpclib_api_works_as_cleanup():
+    store = Store()
+    async with connected(store) as channel:
+        adapter = GrpclibChannel.over(channel)
+        async with adapter.request("/test.Echo/Chat", Cardinality.STREAM_STREAM, bytes, bytes) as stream:
+            await stream.send_message(b"1")
+            with anyio.CancelScope() as scope:
+                scope.cancel()
+                await stream.end()
+    assert store.committed == [[b"1"]]
+
+
+async def test_timeouts_before_the_connection_leave_a_call_with_an_iterable_usable():
+    store = Store()
+    async with connected(store, delay=3) as channel:
+        replies = EchoStub(channel).chat(ROWS)
+        for _ in range(2):
+            with pytest.raises(TimeoutError), anyio.fail_after(1):
+                await anext(replies)
+        assert [reply async for reply in replies] == [b""]
+    assert store.committed == [ROWS]
