@@ -221,6 +221,7 @@ class EventLoop:
         "call_soon",
         "clock",
         "current_task",
+        "failures",
         "new_firm_wakeup",
         "new_scope",
         "new_wakeup",
@@ -237,6 +238,8 @@ class EventLoop:
         self.asyncio_task = partial(asyncio_module().current_task, loop) if _is_asyncio(loop) else None
         """Returns the current task. None on trio."""
         self.current_task: Callable[[], Any] = self.asyncio_task or trio_module().lowlevel.current_task
+        self.failures: dict[int, int] = {}
+        """The failures of each task since the loop last ran; see :mod:`orbit_net._base.aio.failing_loops`."""
         self.clock = clock(loop)
         self.call_at: Callable[[float, Callable[[], object]], Any] | None = getattr(loop, "call_at", None)
         """Schedules a callback outside any task and returns a cancellable handle. None on trio."""

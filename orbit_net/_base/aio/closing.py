@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.failing_loops import keeping_failures
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -81,7 +82,8 @@ async def wait_for_close(wait: Callable[[], Awaitable[object]], caller: Caller |
 async def run_close(close: Callable[[], Awaitable[object]], caller: Caller | None) -> None:
     """Await ``close()``. With a ``caller`` it runs in the background, and continues when the caller stops waiting."""
     if caller is None:
-        await close()
+        with keeping_failures():
+            await close()
     else:
         await wait_for_close(BackgroundClose(close).wait, caller)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.observe.actors import InvocationEnded
@@ -439,23 +440,27 @@ class ActorNode(Openable):
             ConfigurationError: The node is not open.
             ConnectionLost: The node was closed meanwhile, or the outcome is unknown.
         """
-        given = None if timeout is None else timeout_of(timeout)
-        audience = observed.actors
-        if audience is None:
-            return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
-        if not audience.only_counts or invocation.context:
-            ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
-            return await reported(invocation, ask)
-        clock, outcome = current_backend().clock, "value"
-        began = clock()
         try:
-            return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
-        except BaseException as error:
-            outcome = type(error).__name__
+            given = None if timeout is None else timeout_of(timeout)
+            audience = observed.actors
+            if audience is None:
+                return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
+            if not audience.only_counts or invocation.context:
+                ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
+                return await reported(invocation, ask)
+            clock, outcome = current_backend().clock, "value"
+            began = clock()
+            try:
+                return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
+            except BaseException as error:
+                outcome = type(error).__name__
+                raise
+            finally:
+                labels = "client", invocation.reference.addressable_type, invocation.method, outcome
+                audience.count(InvocationEnded, labels, clock() - began)
+        except Exception:
+            await failure_checkpoint()
             raise
-        finally:
-            labels = "client", invocation.reference.addressable_type, invocation.method, outcome
-            audience.count(InvocationEnded, labels, clock() - began)
 
     def __repr__(self) -> str:
         return f"<ActorNode {self.node_id} {self.status.name}, {self.actors!r}, {len(self._links)} links>"

@@ -14,6 +14,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.threads import run_to_completion
@@ -292,6 +293,7 @@ class RaftConsensus(Openable):
             self.replies.close(GRPCError(Status.UNAVAILABLE, f"{self.node_id} has stopped"))
             self._on_turn()
 
+    @checkpoint_failures
     async def wait_stopped(self) -> None:
         """Wait until the node has stopped, and raise the cause if it failed.
 
@@ -323,14 +325,20 @@ class RaftConsensus(Openable):
             ConfigurationError: The node was not started, or its state machine cannot work, for example because
                 ``apply`` is ``async def``. The command was not appended.
         """
-        if isinstance(command, NodeJoin):
-            return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)
-        if isinstance(command, NodeLeave):
-            return Applied(await self.remove_node(command.node_id, timeout=timeout), None)
-        if self._cannot_apply is not None:
-            raise ConfigurationError(self._cannot_apply)
-        driver = self._here()
-        return Applied(*await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command))))
+        try:
+            if isinstance(command, NodeJoin):
+                return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)
+            if isinstance(command, NodeLeave):
+                return Applied(await self.remove_node(command.node_id, timeout=timeout), None)
+            if self._cannot_apply is not None:
+                raise ConfigurationError(self._cannot_apply)
+            driver = self._here()
+            return Applied(
+                *await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command)))
+            )
+        except Exception:
+            await failure_checkpoint()
+            raise
 
     async def _settle(self, driver: Driver, limit: float, waiter: PendingRequest) -> tuple[int, Any]:
         timer = driver.timers.add(driver.timers.now() + limit, waiter)
@@ -344,6 +352,7 @@ class RaftConsensus(Openable):
             raise OutcomeUnknown("the Raft proposal timed out; it may still be applied")
         return waiter.index, waiter.take()
 
+    @checkpoint_failures
     async def read_index(self, *, timeout: Timeout = None) -> int:
         """Wait until the local state machine has applied everything committed before this call; return that index.
 
@@ -392,6 +401,7 @@ class RaftConsensus(Openable):
 
     newcomers = catching_up
 
+    @checkpoint_failures
     async def wait_leader(self, timeout: Timeout = None) -> NodeId:
         """Wait until a leader is known and return it.
 
@@ -426,6 +436,7 @@ class RaftConsensus(Openable):
             "at the address that the others have for it"
         )
 
+    @checkpoint_failures
     async def transfer_leadership(self, target: NodeId, *, timeout: Timeout = None) -> None:
         """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10).
 
@@ -440,6 +451,7 @@ class RaftConsensus(Openable):
         if driver.is_leader and driver.core.term == term:
             raise ProposalDropped(f"leadership transfer to {target} timed out")
 
+    @checkpoint_failures
     async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
         """Add a member and return the log index of the membership change.
 
@@ -487,6 +499,7 @@ class RaftConsensus(Openable):
             timeout,
         )
 
+    @checkpoint_failures
     async def move_node(self, node_id: NodeId, address: str, *, timeout: Timeout = None) -> int:
         """Change a member's address and return the log index of the change. Raises like :meth:`add_node`."""
         driver = self._running()
@@ -495,6 +508,7 @@ class RaftConsensus(Openable):
         name = str(node_id)
         return await self._change(driver, lambda now: now.moved(name, address), NodeJoin(node_id, address), timeout)
 
+    @checkpoint_failures
     async def remove_node(self, node_id: NodeId, *, timeout: Timeout = None) -> int:
         """Remove a member and return the log index of the change. A leader that removes itself then steps down.
 
@@ -549,6 +563,7 @@ class RaftConsensus(Openable):
         if self._driver is not None:
             self._driver.core.report_snapshot(node)
 
+    @checkpoint_failures
     async def ask(self, message: Any, *, size: int = 0) -> Message:
         """Process a Raft request that another node sent as a unary RPC, and return this node's response.
 

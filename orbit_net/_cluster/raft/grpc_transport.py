@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 import anyio
 from anyio import TASK_STATUS_IGNORED
 
+from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import start_shared
@@ -359,6 +360,8 @@ class GrpcRaftTransport(Openable):
                 self._heartbeat_log.reset()
             if failures and calling_node.get() is None:  # a node logs its own failures
                 self._log_missed(failures, is_total=not answers)
+        if not answers:
+            await failure_checkpoint()
         return answers
 
     def _log_missed(self, failures: Mapping[NodeId, str], *, is_total: bool) -> None:
@@ -375,6 +378,7 @@ class GrpcRaftTransport(Openable):
             text = "%s: Raft heartbeat failed for %s: %s"
             _log.log(limiter.level(now), text, self.node_id, name, cause, extra={**extra, "peer": name})
 
+    @checkpoint_failures
     async def _ask(self, target: NodeId, call: Callable[[RaftConsensusStub], Awaitable[T]]) -> T:
         address = self._addresses.get(str(target))
         if address is None:

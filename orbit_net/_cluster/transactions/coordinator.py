@@ -14,6 +14,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.deprecation import renamed_keywords
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
@@ -450,6 +451,7 @@ class TransactionCoordinator(Openable):
         self._check()
         self._core.add_operation(transaction_id, operation)
 
+    @checkpoint_failures
     async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
         """Commit a transaction and wait until all participants have applied it.
 
@@ -535,6 +537,7 @@ class TransactionCoordinator(Openable):
         limit = _ATTEMPTS if within is None else duration("within", within)
         return Attempts(self.transaction, limit, self._random)
 
+    @checkpoint_failures
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set.
 
@@ -589,6 +592,7 @@ class TransactionCoordinator(Openable):
         if not self._is_manual(message.transaction_id):  # the core would answer a yes vote with Abort
             self._driver.do(self._answered(message, sender, anyio.current_time()))
 
+    @checkpoint_failures
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
         """Return the durable state of a transaction. ABORTED means that it has not committed, and never will.
 

@@ -12,6 +12,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
@@ -213,6 +214,7 @@ class GrpcTransactionMessageSender(Openable):
         if not self.pool.running:
             raise ConfigurationError("background tasks need 'async with GrpcTransactionMessageSender(...)' around them")
 
+    @checkpoint_failures
     async def send_message(
         self,
         target: AddressableReference,
@@ -289,6 +291,7 @@ class GrpcTransactionMessageSender(Openable):
             allowed = "a message of orbit_net.transactions, such as Prepare or Commit, and not a protobuf message"
             raise invalid_argument("message", message, allowed, secret=True) from None
 
+    @checkpoint_failures
     async def broadcast_message(
         self,
         targets: Iterable[AddressableReference],
@@ -337,6 +340,8 @@ class GrpcTransactionMessageSender(Openable):
                 await self._to_nodes({node: wanted}, message, limit, found, policy)
         result = BroadcastResult(found)
         self._log_broadcast(type(message).__name__, frozenset(nodes), result)
+        if not any(delivery.error is None for delivery in found.values()):
+            await failure_checkpoint()
         return result
 
     async def _query_beside_pool(

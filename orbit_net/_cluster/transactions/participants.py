@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 import anyio
 
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.user_errors import reraise_fatal, reraise_for_caller
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
@@ -318,6 +319,7 @@ class DurableParticipants(Openable):
             self._admission.check_log()
         return self._core.state(reference)
 
+    @checkpoint_failures
     async def read(self, actor: AddressableReference) -> str:
         """Return an actor's committed state as JSON, once it is durable."""
         if self._admission is not None:
@@ -373,6 +375,7 @@ class DurableParticipants(Openable):
         with outside_call():
             return decide(*args)
 
+    @checkpoint_failures
     async def prepare(
         self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]
     ) -> TransactionVote:
@@ -417,10 +420,12 @@ class DurableParticipants(Openable):
         is_in_use = core._locks.holder(actor) is not None or self._key_forms.is_checking(actor)  # noqa: SLF001
         return TransactionState(StateKind.PREPARED if is_in_use else StateKind.UNKNOWN)
 
+    @checkpoint_failures
     async def commit(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
         """Commit a transaction on an actor, and return once that is durable."""
         _check_done(await self._carry_out(actor, Commit(transaction_id)))
 
+    @checkpoint_failures
     async def abort(self, actor: AddressableReference, transaction_id: TransactionId, reason: str) -> None:
         """Abort a transaction on an actor."""
         _check_done(await self._carry_out(actor, Abort(transaction_id, reason)))
@@ -466,6 +471,7 @@ class DurableParticipants(Openable):
 
     doubtful = in_doubt_transactions
 
+    @checkpoint_failures
     async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
         """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).
 
@@ -507,6 +513,7 @@ class DurableParticipants(Openable):
             reason,
         )
 
+    @checkpoint_failures
     async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
         """Return a transaction's durable state at one actor, or None if the actor has no record of it."""
         self._check()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 
+from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable, entered_twice
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.deprecation import RenamedMember
@@ -429,14 +430,18 @@ class Channel(compat.CallMaker, Openable):
         """The first subchannel, which is the only one without load balancing. Raises IndexError if there is none."""
         return self.transport.subchannels[0]
 
+    @checkpoint_failures
     async def wait_for_state_change(self, last: Connectivity) -> Connectivity:
         """Wait until the connectivity state differs from ``last``, and return it. Safe to cancel.
 
         Raises :class:`ConfigurationError` if the channel is not open yet, or if it is closed and ``last`` is SHUTDOWN.
         """
         self._entered()
+        if self.state is Connectivity.SHUTDOWN:
+            await failure_checkpoint()
         return await self._changes.wait(last)
 
+    @checkpoint_failures
     async def wait_for_ready(self) -> None:
         """Connect, and wait until the channel is READY. Failed attempts are repeated after their backoff.
 

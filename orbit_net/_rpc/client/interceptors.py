@@ -10,6 +10,7 @@ from grpclib.exceptions import GRPCError
 from grpclib.metadata import Deadline
 from multidict import MultiDict
 
+from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
@@ -189,14 +190,18 @@ class OutgoingCall:
 
         Raises :class:`LocalProtocolError` if they were already sent, unless a unary call has failed since.
         """
-        if self.opened:
-            self._check_repetition()
-            self._stream._restart()  # noqa: SLF001
-        # Re-encode only if an interceptor accessed the metadata.
-        if self._metadata is not None:
-            self._call.set_fields(replace_metadata(self._call.fields, self._metadata))
-        self.opened = True
-        await self._stream.start_request()
+        try:
+            if self.opened:
+                self._check_repetition()
+                self._stream._restart()  # noqa: SLF001
+            # Re-encode only if an interceptor accessed the metadata.
+            if self._metadata is not None:
+                self._call.set_fields(replace_metadata(self._call.fields, self._metadata))
+            self.opened = True
+            await self._stream.start_request()
+        except Exception:
+            await failure_checkpoint()
+            raise
 
     async def _run(self, chain: Chain) -> None:
         """Run the later interceptors, after undoing their previous run."""

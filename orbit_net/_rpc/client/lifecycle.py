@@ -887,7 +887,7 @@ class Finalizer:
     def _start(self, end: Callable[[], Coroutine[Any, Any, None]], close: Callable[[], None]) -> None:
         try:
             self._spawn(end)
-        except RuntimeError:
+        except (RuntimeError, ConfigurationError):  # the channel is closed, or was never opened
             with suppress(RuntimeError):  # on asyncio, anyio has no clock outside a task
                 close()
 

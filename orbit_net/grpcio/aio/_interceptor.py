@@ -9,6 +9,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit_net._base.aio.backend import asyncio_module, current_backend, is_loop_shutdown
+from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.tasks import Signal
 from orbit_net.grpcio import _interfaces
 from orbit_net.grpcio._cython.cygrpc import EOF, UsageError
@@ -192,6 +193,8 @@ class _Chain:
 
     async def _wait(self) -> None:
         self.task.start()
+        if self.error is not None:
+            await failure_checkpoint()
         while not self.settled:
             self.channel._open()  # binds the channel to this loop, where cancel() must wake the waiter
             await self._changed.wait()
@@ -441,19 +444,23 @@ class _StreamRequest(_StreamingCall):
             raise invalid_state(FINISHED)
 
     async def write(self, request: Any) -> None:
-        writes = self._writes
-        if writes is None:
-            raise UsageError(MIXED_STYLES)
-        self._check_open()
-        if writes.ended:
-            raise invalid_state(HALF_CLOSED)
-        self._chain.task.start()
-        while writes.pending:
-            await writes.moved.wait()
+        try:
+            writes = self._writes
+            if writes is None:
+                raise UsageError(MIXED_STYLES)
             self._check_open()
-        self._was_written = True
-        writes.pending.append(request)
-        writes.moved.set()
+            if writes.ended:
+                raise invalid_state(HALF_CLOSED)
+            self._chain.task.start()
+            while writes.pending:
+                await writes.moved.wait()
+                self._check_open()
+            self._was_written = True
+            writes.pending.append(request)
+            writes.moved.set()
+        except Exception:
+            await failure_checkpoint()
+            raise
 
     async def done_writing(self) -> None:
         if self._writes is None:

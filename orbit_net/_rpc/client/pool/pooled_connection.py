@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from orbit_net._base.aio.failing_loops import count_failure
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.betterproto_compat import CallMaker
 from orbit_net._rpc.client.lifecycle import Call
@@ -309,7 +310,16 @@ class PooledConnection(CallMaker):
         fails with UNAVAILABLE when it starts, and while it is half-open, the call may wait for its turn. The call may
         run more than once on the server, unless ``retry=False``. Raises :class:`NetworkError` if the pool is closed.
         """
-        endpoint = self._pool.endpoint(self.target)
+        try:
+            endpoint = self._pool.endpoint(self.target)
+        except NetworkError as error:
+            if not count_failure():
+                raise
+            # A loop of failures needs a checkpoint, so the call raises the error when it is awaited.
+            unopened = self._pool._context.make_channel(self.target)  # noqa: SLF001 - not public
+            failed = unopened.request(name, cardinality, request_type, reply_type)
+            failed.fail_by(error)
+            return failed
         if not endpoint.members:
             endpoint.open()
         member = endpoint.members[-1]
