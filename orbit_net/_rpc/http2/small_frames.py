@@ -31,9 +31,10 @@ _PAUSE: Final = 0.01
 class SmallFrameBudget:
     """Estimates the peer's charge for the unread small frames of one connection."""
 
-    __slots__ = ("_charge", "_last_at", "_peak_window", "_smallest")
+    __slots__ = ("_budget", "_charge", "_last_at", "_peak_window", "_smallest")
 
     def __init__(self) -> None:
+        self._budget = DEFAULT_WINDOW * _WINDOW_SHARE
         self._charge = 0.0
         self._last_at = 0.0
         self._peak_window = DEFAULT_WINDOW
@@ -43,15 +44,14 @@ class SmallFrameBudget:
         """Charge a frame of ``size`` bytes. Return False instead if its message has to share a frame."""
         if size >= _FULL_SIZE:
             return True
-        budget = self._peak_window * _WINDOW_SHARE
         elapsed = now - self._last_at
         self._last_at = now
-        self._charge -= budget * elapsed / _REFILL_TIME
+        self._charge -= self._budget * elapsed / _REFILL_TIME
         if self._charge < 0.0:  # hot path: cheaper than max()
             self._charge = 0.0
         if elapsed >= _PAUSE:
             return True
-        if self._charge + _FULL_SIZE > budget:
+        if self._charge + _FULL_SIZE > self._budget:
             return False
         self._charge += _FULL_SIZE - size
         if size < self._smallest:
@@ -62,6 +62,7 @@ class SmallFrameBudget:
         """Refund the frames that the peer must have read, now that the send window has grown to ``window``."""
         if window > self._peak_window:  # an enlarged window says nothing about what was read
             self._peak_window = window
+            self._budget = window * _WINDOW_SHARE
             return
         # At worst, all unread bytes are in the smallest frames.
         unread_frames = (self._peak_window - window) / self._smallest
