@@ -13,6 +13,7 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.aio.backend import any_loop_runs, current_backend, loop_caller
 from orbit_net._base.aio.closing import Caller, run_close
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import exit_block
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._rpc.client.betterproto_compat import CallMaker
@@ -318,6 +319,7 @@ class Channel(base.Channel, CallMaker):
         finally:
             self._connecting = None
 
+    @checkpoint_failures
     async def wait_for_state_change(self, last_observed_state: ChannelConnectivity) -> None:
         if self._closed:
             raise UsageError(_CLOSED)
