@@ -34,7 +34,8 @@ class SmallFrameBudget:
     __slots__ = ("_budget", "_charge", "_last_at", "_peak_window", "_smallest")
 
     def __init__(self) -> None:
-        self._budget = DEFAULT_WINDOW * _WINDOW_SHARE
+        self._budget = DEFAULT_WINDOW * _WINDOW_SHARE - _FULL_SIZE
+        """The charge up to which one more frame fits."""
         self._charge = 0.0
         self._last_at = 0.0
         self._peak_window = DEFAULT_WINDOW
@@ -46,14 +47,13 @@ class SmallFrameBudget:
             return True
         elapsed = now - self._last_at
         self._last_at = now
-        self._charge -= self._budget * elapsed / _REFILL_TIME
-        if self._charge < 0.0:  # hot path: cheaper than max()
-            self._charge = 0.0
-        if elapsed >= _PAUSE:
-            return True
-        if self._charge + _FULL_SIZE > self._budget:
-            return False
-        self._charge += _FULL_SIZE - size
+        charge = self._charge - self._budget * elapsed / _REFILL_TIME
+        if charge < 0.0:  # hot path: cheaper than max()
+            charge = 0.0
+        if elapsed >= _PAUSE or charge >= self._budget:
+            self._charge = charge
+            return elapsed >= _PAUSE
+        self._charge = charge + (_FULL_SIZE - size)
         if size < self._smallest:
             self._smallest = size
         return True
@@ -62,7 +62,7 @@ class SmallFrameBudget:
         """Refund the frames that the peer must have read, now that the send window has grown to ``window``."""
         if window > self._peak_window:  # an enlarged window says nothing about what was read
             self._peak_window = window
-            self._budget = window * _WINDOW_SHARE
+            self._budget = window * _WINDOW_SHARE - _FULL_SIZE
             return
         # At worst, all unread bytes are in the smallest frames.
         unread_frames = (self._peak_window - window) / self._smallest
