@@ -24,7 +24,12 @@ from orbit_net._cluster.actors.hosting.actor_server import serving_node
 from orbit_net._cluster.node.checks import publish_checks
 from orbit_net._cluster.node.configuration.config import NodeConfig
 from orbit_net._cluster.node.directories import PeerDirectory
-from orbit_net._cluster.node.gates.client_gate import ClientGate, check_security, warn_if_unprotected
+from orbit_net._cluster.node.gates.client_gate import (
+    ClientGate,
+    check_assigned_authenticate,
+    check_security,
+    warn_if_unprotected,
+)
 from orbit_net._cluster.node.gates.join_gate import JoinGate
 from orbit_net._cluster.node.operator_service import OperatorService
 from orbit_net._cluster.node.parts import info_of, new_parts, server_settings
@@ -149,7 +154,9 @@ class OrbitNode(Openable):
         if not isinstance(parts.directory, PeerDirectory):
             self._reach = ReachMonitor(parts, parts.directory, self._readiness, self._refused_connections)
             parts.features.append(self._reach)
+        self._given_interceptors: list[object] = []
         if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
+            self._given_interceptors = [authenticate, *interceptors]
             interceptors = [ClientGate(parts, authenticate), *interceptors]
         self._authenticates = authenticate is not None
         self._unguarded_services = [] if interceptors else names
@@ -161,6 +168,14 @@ class OrbitNode(Openable):
         self._store_host = StoreHost(parts, self._readiness)
         self._failure: OrbitError | None = None
         self._joining: anyio.CancelScope | None = None
+
+    if not TYPE_CHECKING:  # type checkers would accept the assignment of any name
+
+        def __setattr__(self, name: str, value: object) -> None:
+            # Not a property, which would add a public name. A subclass may assign before it calls __init__.
+            if name == "authenticate" and hasattr(self, "_given_interceptors"):
+                check_assigned_authenticate(value, self._given_interceptors, is_subclass=type(self) is not OrbitNode)
+            super().__setattr__(name, value)
 
     def _new_server(
         self,

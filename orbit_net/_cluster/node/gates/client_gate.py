@@ -15,6 +15,7 @@ from orbit_net._cluster.auth.cluster_security import includes_loopback
 from orbit_net._cluster.node.configuration.unused import authenticates_nodes, unused_settings, warn
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._rpc.call_variables import caller_identity
+from orbit_net._rpc.interceptors.authentication import BearerAuthentication
 from orbit_net._rpc.interceptors.bearer import BearerToken
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net.errors import ConfigurationError
@@ -66,6 +67,20 @@ def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services:
         warn([f"authorize is not called for your own services ({names}): pass authenticate= or interceptors="])
     if authenticates and security.identify is None and includes_loopback(security.trusted):
         warn(["security.trusted includes loopback, so local clients count as nodes and invoke actors without a token"])
+
+
+def check_assigned_authenticate(value: object, interceptors: list[object], *, is_subclass: bool) -> None:
+    """Report a value of ``node.authenticate`` that is not among the ``interceptors`` that the node runs.
+
+    Raises :class:`ConfigurationError` if that leaves the node open to all callers. The other cases only log a warning,
+    because a program may keep an attribute of that name for its own use.
+    """
+    if not callable(value) or value in interceptors:
+        return
+    problem = "assigning node.authenticate has no effect: pass authenticate= to OrbitNode()"
+    if isinstance(value, BearerAuthentication) and not interceptors and not is_subclass:
+        raise ConfigurationError(problem)
+    warn([problem])
 
 
 def warn_if_unprotected(parts: NodeParts) -> None:
