@@ -43,9 +43,9 @@ class Authority:
         self._issuer = {"issuer": name, "issuer_key": key}
         self.pem = Pair(key, subject=name, start=NOW - 10 * DAY, end=NOW + 10 * DAY, **self._issuer).chain
 
-    def issue(self, common_name="node-1", *, hosts=HOSTS, start=NOW - DAY, end=NOW + DAY):
+    def issue(self, common_name="node-1", *, hosts=HOSTS, start=NOW - DAY, end=NOW + DAY, **options):
         """Issue a certificate for client and server use. If ``hosts`` is None, it has no alternative names."""
-        return Pair(x509.Key(), subject=common_name, start=start, end=end, hosts=hosts, **self._issuer)
+        return Pair(x509.Key(), subject=common_name, start=start, end=end, hosts=hosts, **self._issuer, **options)
 
     def revoke(self, *pairs, **options):
         """Return a revocation list of these pairs, as PEM."""

@@ -70,8 +70,20 @@ class Key:
         return pem("ENCRYPTED PRIVATE KEY", _sequence(_sequence(_oid("PBES2"), scheme), _octets(encrypted)))
 
 
-def certificate(*, serial, subject, key, issuer, issuer_key, start, end, hosts=None, authority=False):
-    """Return a certificate as DER (RFC 5280): of a CA if self-signed or ``authority``, else for servers and clients."""
+def certificate(
+    *,
+    serial,
+    subject,
+    key,
+    issuer,
+    issuer_key,
+    start,
+    end,
+    hosts=None,
+    authority=False,
+    purposes=("serverAuth", "clientAuth"),
+):
+    """Return a certificate as DER (RFC 5280): of a CA if self-signed or ``authority``, else for ``purposes``."""
     extensions = [
         _extension("subjectKeyIdentifier", _octets(key.identifier)),
         _extension("authorityKeyIdentifier", _sequence(_der(0x80, issuer_key.identifier))),
@@ -81,7 +93,8 @@ def certificate(*, serial, subject, key, issuer, issuer_key, start, end, hosts=N
         extensions.append(_extension("keyUsage", _bits(b"\x06", unused=1), critical=True))  # keyCertSign, cRLSign
     else:
         extensions.append(_extension("basicConstraints", _sequence(), critical=True))
-        extensions.append(_extension("extKeyUsage", _sequence(_oid("serverAuth"), _oid("clientAuth"))))
+        if purposes:
+            extensions.append(_extension("extKeyUsage", _sequence(*map(_oid, purposes))))
     if hosts is not None:
         extensions.append(_extension("subjectAltName", _sequence(*map(_general_name, hosts))))
     algorithm = _sequence(_oid("ecdsa-with-SHA256"))

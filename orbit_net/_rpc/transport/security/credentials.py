@@ -33,6 +33,7 @@ from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net._rpc.transport.security.x509 import (
     alternative_names,
     contains_der,
+    excludes_servers,
     issuer_expiry,
     layout_hint,
     validity_of,
@@ -242,6 +243,8 @@ class Credentials:
         self._last_error: object = None
         self._valid_until: datetime | None = None
         """The expiry of our own certificates, if they were valid when they were loaded."""
+        self._has_wrong_purpose = False
+        """Whether a server's loaded certificate is not for servers. Its clients may not check that."""
         self._variants: dict[object, tuple[ssl.SSLContext, ssl.SSLContext]] = {}
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
@@ -393,11 +396,28 @@ class Credentials:
         key = file_of(config.private_key or config.certificate)
         if key is not None:
             warn_of_readers(key, "the private key", _log, self._seen[key])
+        has_wrong_purpose = self._server and self._check_purpose()
         self._check_validity()
+        self._has_wrong_purpose = has_wrong_purpose
         return context
 
     def _certificates(self) -> list[Pem | None]:
         return [self._current.certificate]
+
+    def _check_purpose(self) -> bool:
+        """Return whether a certificate is not for servers.
+
+        Raises :class:`ConfigurationError` if it would replace one that clients accept.
+        """
+        for certificate in self._certificates():
+            if certificate is not None and excludes_servers(_narrow(_read(certificate, "certificate", None))):
+                fault = "lacks the extended key usage serverAuth"
+                is_valid = self._valid_until is not None and datetime.now(UTC) <= self._valid_until
+                if is_valid and not self._has_wrong_purpose:
+                    raise ConfigurationError(f"the certificate {_name(certificate)} {fault}")
+                _log.warning("peers will reject the certificate %s: it %s", _name(certificate), fault)
+                return True
+        return False
 
     def _check_validity(self) -> None:
         """Raise :class:`ConfigurationError` if a certificate that is not valid now would replace a valid one."""

@@ -19,6 +19,10 @@ _VERSION: Final = 0xA0
 _EXTENSIONS: Final = 0xA3
 _ALTERNATIVE_NAMES: Final = b"\x55\x1d\x11"
 """The object identifier 2.5.29.17."""
+_EXTENDED_KEY_USAGE: Final = b"\x55\x1d\x25"
+"""The object identifier 2.5.29.37."""
+_SERVER_PURPOSES: Final = (b"\x2b\x06\x01\x05\x05\x07\x03\x01", b"\x55\x1d\x25\x00")
+"""The object identifiers of serverAuth, and of anyExtendedKeyUsage, which some clients accept."""
 _KINDS_OF_NAME: Final = {0x82: "DNS", 0x86: "URI"}
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
 """A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
@@ -65,6 +69,21 @@ def validity_of(chain: bytes) -> tuple[datetime, datetime]:
 
 def alternative_names(chain: bytes) -> list[tuple[str, str]]:
     """Return the DNS names and URIs of the first certificate in PEM. Raises :class:`ValueError` if it is malformed."""
+    known = [name for name in _extension(chain, _ALTERNATIVE_NAMES) if name.tag in _KINDS_OF_NAME]
+    return [(_KINDS_OF_NAME[name.tag], name.content.decode("latin-1")) for name in known]
+
+
+def excludes_servers(chain: bytes) -> bool:
+    """Return whether the first certificate in PEM is readable, and limited to other purposes (RFC 5280 §4.2.1.12)."""
+    try:
+        purposes = {purpose.content for purpose in _extension(chain, _EXTENDED_KEY_USAGE)}
+    except ValueError:
+        return False
+    return bool(purposes) and purposes.isdisjoint(_SERVER_PURPOSES)
+
+
+def _extension(chain: bytes, wanted: bytes) -> list[_Element]:
+    """Return the items of an extension of the first certificate in PEM, or none if it lacks that extension."""
     leaf, *_ = _blocks(chain, b"CERTIFICATE")
     last = _signed_fields(leaf, _VERSION)[-1]
     if last.tag != _EXTENSIONS:
@@ -72,10 +91,9 @@ def alternative_names(chain: bytes) -> list[tuple[str, str]]:
     [extensions] = _elements(last.content)
     for extension in _elements(extensions.content):
         identifier, *_, value = _elements(extension.content)
-        if identifier.content == _ALTERNATIVE_NAMES:
-            [names] = _elements(value.content)
-            known = [name for name in _elements(names.content) if name.tag in _KINDS_OF_NAME]
-            return [(_KINDS_OF_NAME[name.tag], name.content.decode("latin-1")) for name in known]
+        if identifier.content == wanted:
+            [items] = _elements(value.content)
+            return _elements(items.content)
     return []
 
 

@@ -50,6 +50,31 @@ async def test_reload_keeps_a_valid_certificate_instead_of_an_invalid_one(site, 
             server.tls.reload()
 
 
+async def test_reload_keeps_a_servers_certificate_instead_of_one_for_clients(site, caplog):
+    async with serving(site.for_server(poll_interval=0)) as (server, target):
+        site.authority.issue(purposes=["clientAuth"]).write(site.directory, "server")
+        for _ in range(2):
+            await call(target, site.for_client())
+        assert caplog.text.count("serverAuth") == 1
+        with pytest.raises(ConfigurationError, match="serverAuth"):
+            server.tls.reload()
+        for purposes in (["serverAuth"], []):
+            site.stranger.issue(purposes=purposes).write(site.directory, "server")
+            server.tls.reload()
+            await call(target, site.for_client(ca=site.stranger.pem))
+
+
+async def test_certificate_for_clients_warns_only_on_a_server_which_still_starts_and_reloads(site, caplog):
+    pair = site.authority.issue(purposes=["clientAuth"])
+    async with serving(site.for_mtls()) as (_, target):
+        await call(target, site.for_client(pair))
+    assert "serverAuth" not in caplog.text
+    pair.write(site.directory, "server")
+    async with serving(site.for_server()) as (server, _):
+        server.tls.reload()
+    assert caplog.text.count("serverAuth") == 2
+
+
 async def test_server_with_an_expired_certificate_warns_and_still_reloads(site, caplog):
     site.authority.expired().write(site.directory, "server")
     async with serving(site.for_server()) as (server, target):
