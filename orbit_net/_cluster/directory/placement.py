@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from hashlib import blake2b
+from types import FunctionType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net.model import AddressableReference, NodeInfo, NodeStatus
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 
 _log: Final = logging.getLogger("orbit_net.directory")
+_UNCHECKED: Final = "_unchecked_types"
+"""The attribute in which a function from :func:`by_tags` keeps its keys for :func:`check_type_names`."""
 
 Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
 """A predicate that decides whether a node may host an actor. It must not block, and must be the same on every node."""
@@ -25,6 +28,7 @@ def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
     """Return an actor placement policy that restricts actor types to the nodes with given tags.
 
     The keys are the names of actor types. Any other key, such as a class, restricts nothing and logs a warning.
+    So does a name that no node hosts when the first actor of an unrestricted type is placed.
 
     Example::
 
@@ -38,7 +42,23 @@ def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
     def allows(reference: AddressableReference, info: NodeInfo) -> bool:
         return info.capabilities.has_tags(required.get(reference.addressable_type, {}))
 
+    vars(allows)[_UNCHECKED] = {key for key in keys if isinstance(key, str)}
     return allows
+
+
+def check_type_names(placement: Placement | None, reference: AddressableReference, nodes: Iterable[NodeInfo]) -> None:
+    """Warn once of each key of :func:`by_tags` that no node hosts, as the first actor without a rule is placed.
+
+    A misspelt key does no harm before that, and at a node's start the hosts of a type may not have joined yet.
+    """
+    unchecked = vars(placement).get(_UNCHECKED) if isinstance(placement, FunctionType) else None
+    if not unchecked or reference.addressable_type in unchecked:
+        return
+    hosted = {name for info in nodes for name in info.capabilities.addressable_types}
+    if reference.addressable_type in hosted:
+        for name in sorted(unchecked - hosted):
+            _log.warning("by_tags() names the actor type %r, which no known node hosts: check its spelling", name)
+        unchecked.clear()
 
 
 def can_host(info: NodeInfo, reference: AddressableReference, placement: Placement | None = None) -> bool:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
-from orbit_net._cluster.directory.placement import NO_WAIT, can_host, choose, why_no_host
+from orbit_net._cluster.directory.placement import NO_WAIT, can_host, check_type_names, choose, why_no_host
 from orbit_net._cluster.directory.subscribers import Subscribers
 from orbit_net.errors import AddressableNotFound, ConfigurationError, NodeNotFound
 from orbit_net.model import NodeStatus
@@ -147,6 +147,7 @@ class StaticNodeResolver:
         return choose(reference, [node for node in nodes if node not in away] or nodes)
 
     def _hosts(self, reference: AddressableReference) -> list[NodeId]:
+        check_type_names(self._placement, reference, self._nodes.values())
         return [info.id for info in self._nodes.values() if can_host(info, reference, self._placement)]
 
     def candidates(self, reference: AddressableReference) -> list[NodeId]:

@@ -157,3 +157,11 @@ def test_by_tags_warns_of_a_class_as_key_and_still_places_its_actors(caplog):
     directory = StaticNodeResolver(NODES, placement=by_tags({Account: {"zone": "b"}}))
     assert "by_tags() ignores the key" in caplog.text
     assert directory.cached_owner(KEYS[0]) is not None
+
+
+def test_by_tags_warns_only_of_the_types_that_no_node_hosts(caplog):
+    reports = NodeInfo(NodeId("reports"), "127.0.0.1", 1, NodeCapabilities(("Report",)))
+    placement = by_tags({"Report": {"disk": "fast"}, "Acount": {"zone": "b"}})
+    assert owners(StaticNodeResolver([*NODES, reports], placement=placement)) == owners(StaticNodeResolver(NODES))
+    [warning] = caplog.messages
+    assert "'Acount'" in warning

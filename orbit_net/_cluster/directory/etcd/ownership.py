@@ -17,7 +17,7 @@ from orbit_net._cluster.directory.etcd.fencing import OffsetUpdate, decode_offse
 from orbit_net._cluster.directory.etcd.keys import Assignment, decode_owner, pairs_of, place, read_claims, release
 from orbit_net._cluster.directory.etcd.session import DirectorySession
 from orbit_net._cluster.directory.incarnation import watched_claim
-from orbit_net._cluster.directory.placement import NO_WAIT, can_host, choose, why_no_host
+from orbit_net._cluster.directory.placement import NO_WAIT, can_host, check_type_names, choose, why_no_host
 from orbit_net.errors import AddressableNotFound, RpcError
 from orbit_net.model import NodeStatus
 from orbit_net.proto.mvccpb import EventEventType, KeyValue
@@ -154,6 +154,7 @@ class Ownership:
 
     def _hosts(self, reference: AddressableReference, without: Collection[NodeId]) -> list[NodeId]:
         infos = [member.info for member in self._members]
+        check_type_names(self._placement, reference, infos)
         return [info.id for info in infos if info.id not in without and can_host(info, reference, self._placement)]
 
     async def _place(

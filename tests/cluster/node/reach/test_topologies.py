@@ -239,3 +239,10 @@ async def test_error_names_the_placement_only_if_that_excludes_the_hosts(running
             with pytest.raises(AddressableNotFound, match="no active node hosts") as caught:
                 await directory.resolve_addressable(AddressableReference(name, NoKey()))
             assert ("placement=" in str(caught.value)) == (name == "Where")
+
+
+@pytest.mark.parametrize("kind", ["static", "etcd"])
+async def test_misspelt_type_in_by_tags_warns_once_and_restricts_nothing(running, kind, caplog):
+    async with running("a", kind, placement=by_tags({"Wehre": FAST})) as cluster:
+        assert await cluster.call("a") == {"a"}
+    assert caplog.text.count("'Wehre'") == 1
