@@ -218,3 +218,18 @@ async def test_put_warns_of_each_nested_value_that_an_omission_resets(run):
     assert run.errors.count("omits") == 3
     for path in ("home.floor", "former[1].floor", "entry.lease"):
         assert f"omits state.{path}," in run.errors
+
+
+@pytest.mark.slow
+async def test_put_prints_the_values_at_risk_before_it_writes(run):
+    rome = {"city": "Rome", "floor": 2}
+    whole = {"home": rome, "former": [rome], "entry": {"lease": "1"}}
+    partial = {"home": {"city": "Oslo"}, "former": [{"city": "Rome"}], "entry": {}}
+    async with single(classes=(Customer,)) as node:
+        for _ in range(2):
+            await run(node, "state put", "Customer/a", json.dumps({"state": whole}))
+            assert "lacks" not in run.errors
+        # The write is refused, so the values cannot have been printed after it.
+        await run(node, "state put", "Customer/a", json.dumps({"state": partial}), "--if-version", "0", status=74)
+    for path, value in {"home.floor": 2, "former": [rome], "entry.lease": "1"}.items():
+        assert f"state.{path} is now {json.dumps(value)}" in run.errors

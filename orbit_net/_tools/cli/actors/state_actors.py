@@ -19,7 +19,7 @@ from orbit_net._base.log.escape import printable
 from orbit_net._base.strict_json import read_json, unique_fields
 from orbit_net._cluster.state.ids import id_of, reference_of
 from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
-from orbit_net._tools.cli.actors.state_omissions import lost_fields
+from orbit_net._tools.cli.actors.state_omissions import lost_fields, values_at_risk
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text, readable
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
@@ -227,6 +227,11 @@ def _repair(target: str, connection: ConnectionOptions, request: RepairStateRequ
     async def run() -> tuple[int, list[str]]:
         async with _service(target, connection, request.id) as stub:
             before = None if request.put is None else await _stored_state(stub, request.id)
+            if before is not None and request.put is not None:
+                print_lines(
+                    f"orbit-net: warning: fields that the document lacks get their defaults; {path} is now {_json(old)}"
+                    for path, old in values_at_risk(before, read_json(request.put.json))
+                )
             response = await stub.repair_state(request)
             if before is not None and request.put is not None:
                 lost = lost_fields(before, read_json(request.put.json), await _stored_state(stub, request.id))

@@ -1,7 +1,8 @@
-"""Finds the stored values that ``orbit-net state put`` has reset because its document omits them. No I/O.
+"""Finds the stored values that ``orbit-net state put`` resets because its document omits them. No I/O.
 
 The node rejects such an omission at the top level. Below that it may be deliberate: ProtoJSON omits defaults, and
-omitting a key is how to remove it from a dictionary. So the command only warns.
+omitting a key is how to remove it from a dictionary. So the command only warns. It does not know the class's
+defaults, so it prints the values at risk before the write, and names those that have changed after it.
 """
 
 import json
@@ -9,6 +10,26 @@ from collections.abc import Iterator
 from typing import Any
 
 from orbit_net._rpc.codec.fields import camel_case
+
+
+def values_at_risk(stored: Any, given: Any, path: str = "state") -> Iterator[tuple[str, Any]]:
+    """Yield the path and the stored value of each field that the ``given`` state lacks.
+
+    A list whose items lack fields is yielded whole, because they may have moved.
+    """
+    if isinstance(stored, dict) and isinstance(given, dict):
+        if stored.get("$type") != given.get("$type", stored.get("$type")):
+            return
+        json_names = set(map(camel_case, given))
+        for name, old in stored.items():
+            if name in given:
+                yield from values_at_risk(old, given[name], f"{path}.{name}")
+            elif camel_case(name) not in json_names:
+                yield f"{path}.{name}", old
+    elif isinstance(stored, list) and isinstance(given, list):
+        changed = zip(_missing_from(stored, given), _missing_from(given, stored), strict=False)
+        if any(any(values_at_risk(stored[old], given[new])) for old, new in changed):
+            yield path, stored
 
 
 def lost_fields(before: Any, given: Any, after: Any, path: str = "state") -> Iterator[str]:
