@@ -49,6 +49,8 @@ def setup(app: Any) -> None:
     attributes.share()
     app.connect("source-read", _read)
     app.connect("autodoc-process-bases", reference.hide_private_bases)
+    app.connect("autodoc-process-signature", reference.show_numeric_defaults)
+    app.connect("object-description-transform", reference.anchor_repeated)
     app.connect("missing-reference", names.find)
 
 

@@ -1,14 +1,14 @@
 """The four transports of Orbit-RS and its connection pool, in one module and under their Rust names.
 
-- **Streaming:** ``OrbitConnectionService`` serves actor invocations, and ``ConnectionServiceStub`` sends them.
-- **Health:** ``OrbitHealthService`` reports a node's status, and ``HealthServiceStub`` checks or watches it.
-- **Transactions:** ``GrpcTransactionMessageSender`` sends the messages of two-phase commit.
-- **Raft:** ``GrpcRaftTransport`` carries the messages of ``RaftConsensus``, or of your own consensus code.
-- **Connection pool:** ``ConnectionPool`` adds timeouts, retries and a circuit breaker, as set by ``TransportConfig``.
+- **Streaming:** :class:`OrbitConnectionService` serves actor invocations; :class:`ConnectionServiceStub` sends them.
+- **Health:** :class:`OrbitHealthService` reports a node's status, and :class:`HealthServiceStub` checks or watches it.
+- **Transactions:** :class:`GrpcTransactionMessageSender` sends the messages of two-phase commit.
+- **Raft:** :class:`GrpcRaftTransport` carries the messages of :class:`RaftConsensus`, or of your own consensus code.
+- **Connection pool:** :class:`ConnectionPool` adds timeouts, retries and a circuit breaker (:class:`TransportConfig`).
 
-``docs/transports.md`` builds an application on them, and ``docs/migration/orbit-rs.md`` explains the differences from
-Rust. Other public modules export the same objects, except for :func:`convert_message_to_proto`, :class:`VoteRequest`
-and :class:`AppendEntriesRequest`.
+:doc:`docs/transports.md </transports>` builds an application on them, and
+:doc:`docs/migration/orbit-rs.md </migration/orbit-rs>` explains the differences from Rust. Other public modules export
+the same objects, except for :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest`.
 """
 
 from typing import TYPE_CHECKING

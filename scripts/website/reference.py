@@ -13,6 +13,7 @@ from . import bases
 from .sections import sections
 
 GROUPS = {
+    "The four transports": ("orbit_rs",),
     "Calls": (
         *("client", "server", "sync", "errors", "status", "details", "interceptor", "interceptors", "codec"),
         *("message", "protobuf", "health", "reflection", "channelz", "orca", "load", "frameworks", "testing"),
@@ -21,7 +22,6 @@ GROUPS = {
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
     "Transport and protocols": ("net", "proto"),
-    "Orbit-RS": ("orbit_rs",),
     "Migration": ("grpcio", "grpcio.aio", "grpcio.experimental", "grpclib"),
 }
 """The public modules (docs/reference/compatibility.md). tests/releases checks the same modules."""
@@ -45,7 +45,17 @@ _MAIN = {
 """The names with which the reference opens."""
 
 _FACADES = {"orbit_net.orbit_rs"}
-"""Modules whose users need no other. Their pages also document what an earlier page has, instead of linking to it."""
+"""Modules whose users need no other. Their pages also document what another page has, instead of linking to it."""
+
+_PLUMBING = {
+    "ConnectionPool": ("endpoint",),
+    "GrpcTransactionMessageSender": ("begin_broadcast", "by_hand"),
+    "OrbitConnectionService": ("exposed",),
+    "RaftConsensus": ("recognition", "snapshot_travels"),
+    "RaftService": ("exposed",),
+    "TransactionService": ("exposed", "gate"),
+}
+"""Members that stay public, but are left out of the pages because programs neither call nor implement them."""
 
 _TREES = {
     "orbit_net.grpclib": "The modules of grpclib under their own names, for code that was written for grpclib.",
@@ -88,6 +98,7 @@ _GROUP = """## {caption}
 ```
 """
 _MODULE_PREFIX = re.compile(r"(?:\w+\.)+")
+_CONSTANT_DEFAULT = re.compile(r"(?<== )[A-Z_]+(?=[,)])")
 _ROLE = re.compile(r":\w+(?::\w+)?:`~?([^`]+)`")
 
 
@@ -145,7 +156,7 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
     """Document each object in the first module that exports it, and link to it from the others, except facades."""
     seen: dict[int, str] = {}
     texts = {}
-    for module, public_names in names.items():
+    for module, public_names in sorted(names.items(), key=lambda item: item[0] in _FACADES):
         values = {name: getattr(import_module(module), name) for name in public_names}
         own, others, repeated = [], [], set()
         for name, value in values.items():
@@ -182,7 +193,10 @@ def _directive(module: str, name: str) -> str:
     value = getattr(import_module(module), name)
     if inspect.isclass(value):
         kind = "exception" if issubclass(value, BaseException) else "class"
-        return "\n   ".join([f".. auto{kind}:: {name}", *bases.options(value, _public_ids())])
+        options = bases.options(value, _public_ids())
+        if name in _PLUMBING:
+            options.append(f":exclude-members: {', '.join(_PLUMBING[name])}")
+        return "\n   ".join([f".. auto{kind}:: {name}", *options])
     if inspect.isroutine(value):
         return f".. autofunction:: {name}"
     if name in getattr(import_module(module), "__annotations__", ()):
@@ -201,6 +215,29 @@ def _public_ids() -> set[int]:
 def hide_private_bases(app: Any, name: str, cls: type, options: Any, shown: list[type]) -> None:
     """Handle Sphinx's ``autodoc-process-bases`` event."""
     shown[:] = bases.visible(cls, _public_ids())
+
+
+def anchor_repeated(app: Any, domain: str, kind: str, content: Any) -> None:
+    """Handle Sphinx's ``object-description-transform`` event: "On this page" lists only objects with an anchor."""
+    signature = content.parent[0]
+    if signature.get("module") in _FACADES and not signature["ids"]:
+        signature["ids"].append(f"{signature['module']}.{signature['fullname']}")
+
+
+def show_numeric_defaults(
+    app: Any, kind: str, name: str, value: Any, options: Any, signature: str | None, returns: str | None
+) -> tuple[str, str | None] | None:
+    """Handle Sphinx's ``autodoc-process-signature`` event: replace the name of a numeric constant by its value."""
+    if not signature:
+        return None
+    function = value.__init__ if inspect.isclass(value) else value
+    constants = getattr(inspect.unwrap(function), "__globals__", {})
+
+    def shown(found: re.Match[str]) -> str:
+        constant = constants.get(found[0])
+        return repr(constant) if type(constant) in (int, float) else found[0]
+
+    return _CONSTANT_DEFAULT.sub(shown, signature), returns
 
 
 def _tree_page(tree: str, names: dict[str, list[str]]) -> str:
