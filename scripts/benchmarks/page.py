@@ -48,20 +48,14 @@ The tables use this notation:
 _FOOT = """\
 ## Floors
 
-A *floor* is a cost that no design in pure Python can avoid. The floors below were measured with bare prototypes, on two
-AMD EPYC cores with CPython 3.11. `make bench` does not repeat these measurements.
+A *floor* is a cost that no design in pure Python can avoid:
 
-- **A small call:** an echo directly on the HTTP/2 core, without tasks, deadlines, metadata or cancellation, takes 22 µs
-  on the server and 36 µs on the client.
-- **A local actor call** takes 10 to 19 µs with a bare mailbox.
-- **Start-up:** importing orbit_net's dependencies alone takes as long as grpcio's whole start-up.
-- **A blocking call from one thread** must be handed to the event loop's thread and back, which takes 103 µs. With
-  that hand-over, even a bare prototype's call costs 1.04 times as much as a blocking call of grpcio.
-- **Wide messages:** just listing the values of 200 fields in Python takes twice as long as encoding the message in C.
-
-The floor of a small call also limits the rate of one connection, because a single thread serves the connection on
-each side. Even the bare echo reaches only 28,000 to 38,000 calls a second. The Orbit-RS documentation expects up to
-50,000 on one connection, which is therefore out of reach.
+- **Start-up** includes importing orbit_net's dependencies.
+- **A blocking call** must be handed to the event loop's thread and back.
+- **Wide messages** need a step in Python for each field.
+- **One connection** is served by a single thread on each side, so the CPU time of a call limits its rate. The 50,000
+  calls a second that the Orbit-RS documentation expects on one connection would leave 20 µs a call,
+  which is out of reach.
 
 Higher rates need several processes. If a small call takes 100 µs, 100,000 calls a second need 10 to 12 [server
 processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
@@ -398,7 +392,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         earlier calls have been answered. Each load runs for 2 s, and is then measured once for 8 s.
 
         The percentages are *goodput*: the rate of replies that arrive within their deadline of 1 s, as a share of the
-        server's capacity.
+        server's capacity. It can slightly exceed 100 %, because a call that starts within the 8 s counts even if its
+        reply arrives after them.
 
         A sleep stands in for the work of a call. The capacity is computed from that sleep alone, without the
         runtime's own cost. There are three workloads:
@@ -412,7 +407,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         After each load, calls continue at a low rate for 3 s. *Recovery* is the time from the end of the load to
         the last of those calls that fails.
 
-        The three nodes and their client share two cores, so their goodput at 5× varies widely.""",
+        The three nodes and their client share two cores, so their goodput at 5× varies widely. Their
+        real capacity is below the computed one, and calls do not spread evenly, so some can fail even at 0.8×.""",
         {f"at {load}×": partial(_percent, load) for load in LOADS}
         | {
             "failed at 0.8×": lambda samples, peer: f"{max(samples[peer]['0.8']['failed']):g}",
