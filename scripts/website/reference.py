@@ -13,7 +13,6 @@ from . import bases
 from .sections import sections
 
 GROUPS = {
-    "The four transports": ("orbit_rs",),
     "Calls": (
         *("client", "server", "sync", "errors", "status", "details", "interceptor", "interceptors", "codec"),
         *("message", "protobuf", "health", "reflection", "channelz", "orca", "load", "frameworks", "testing"),
@@ -22,6 +21,7 @@ GROUPS = {
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
     "Transport and protocols": ("net", "proto"),
+    "Orbit-RS": ("orbit_rs",),
     "Migration": ("grpcio", "grpcio.aio", "grpcio.experimental", "grpclib"),
 }
 """The public modules (docs/reference/compatibility.md). tests/releases checks the same modules."""
@@ -45,7 +45,7 @@ _MAIN = {
 """The names with which the reference opens."""
 
 _FACADES = {"orbit_net.orbit_rs"}
-"""Modules whose users need no other. Their pages also document what another page has, instead of linking to it."""
+"""Modules whose users need no other. Their pages also document what an earlier page has, instead of linking to it."""
 
 _PLUMBING = {
     "ConnectionPool": ("endpoint",),
@@ -156,7 +156,7 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
     """Document each object in the first module that exports it, and link to it from the others, except facades."""
     seen: dict[int, str] = {}
     texts = {}
-    for module, public_names in sorted(names.items(), key=lambda item: item[0] in _FACADES):
+    for module, public_names in names.items():
         values = {name: getattr(import_module(module), name) for name in public_names}
         own, others, repeated = [], [], set()
         for name, value in values.items():
