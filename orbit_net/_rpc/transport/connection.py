@@ -456,6 +456,8 @@ class Connection:
             self._timers.hurry()
         if self._ending:
             return
+        if self.writer.holds_messages:
+            self.writer.write_now()
         self.wire.goaway(error_code, debug)
         self._fail_all(Failure(Status.UNAVAILABLE, message))
         self._end()
@@ -523,6 +525,8 @@ class Connection:
         """Remove an HTTP/2 stream from the connection after its call has ended."""
         if self._streams.pop(stream.id, None) is None:
             return
+        if self.writer.holds_messages:
+            self.writer.write_now()
         wire = self.wire
         wire.release(stream.id)
         if not self._streams and self._timers is not None and self._timers.counts_idle:

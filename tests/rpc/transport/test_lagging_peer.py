@@ -120,6 +120,14 @@ async def test_download_of_small_rows_stays_within_the_clients_budget(streams):
     assert peak_charge(peer) < WINDOW / 2
 
 
+async def test_grpc_web_download_stays_within_the_clients_budget():
+    async with client_of(Echo(), web=True) as peer:
+        await request(peer, 1, 500, content_type="application/grpc-web")
+        _, body, _ = await peer.response(1)
+    assert body.startswith(body_of(500))
+    assert peak_charge(peer) < WINDOW / 2
+
+
 async def test_burst_of_5000_is_written_at_once_to_a_peer_with_our_windows():
     async with running() as (_, channel, stub):
         await stub.unary(b"")
@@ -182,3 +190,24 @@ async def test_server_warns_only_if_it_has_overrun_its_client(caplog, debug, war
     logged = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
     assert len(logged) == warnings
     assert all("larger connection window" in text for text in logged)
+
+
+@pytest.mark.parametrize("way", ["exit", "cancel", "close"])
+async def test_messages_beyond_the_budget_are_written_before_the_call_is_cancelled(way):
+    async def upload(target):
+        async with Channel(target, codec=RawCodec()) as channel, EchoStub(channel).chat() as call:
+            for row in rows(300):
+                await call.send_message(row)
+            if way == "cancel":
+                await call.cancel()
+            elif way == "close":
+                await channel.aclose()
+                call.close()
+
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener, anyio.create_task_group() as tasks:
+        tasks.start_soon(upload, f"127.0.0.1:{listener.extra(SocketAttribute.local_port)}")
+        async with await listener.listeners[0].accept() as socket:
+            peer = RawPeer(socket)
+            await peer.accept()
+            await peer.until_closed()
+    assert b"".join(frame.data for frame in peer.seen if isinstance(frame, DataFrame)) == body_of(300)

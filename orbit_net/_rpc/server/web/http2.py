@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from h2.errors import ErrorCodes
 
+from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.http2.deframer import RawBody
 from orbit_net._rpc.server.response import NO_FIELDS
 from orbit_net._rpc.server.web.exchange import Exchange, request_of
@@ -97,6 +98,9 @@ class Http2Exchange(Exchange):
         has_room = self._connection.wire.send_body(self._stream.id, data)
         self._connection.wake_writer()
         return has_room
+
+    def write_now(self, size: int) -> None:
+        self._connection.writer.write_message(self._stream.id, size, stopwatch.now())
 
     def end(self, trailers: Sequence[Field] = ()) -> None:
         if not self.writable:
