@@ -15,16 +15,14 @@ from typing import TYPE_CHECKING, Final
 
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import cancellation_probe, current_backend
 from orbit_net._base.aio.user_errors import is_scope_cancelled
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.lifecycle import Call
 
-_PASSES_TO_CANCEL: Final = 2
-"""Passes from closing a queue to cancelling its reader: one for the close, and one for the task group."""
-PASSES_TO_CLOSE: Final = 6
-"""Passes until the call's owner has closed it: three, and one more for each task in between, as in ``wait_for``."""
+_PASSES: Final = 5
+"""Passes from closing a queue to closing the call: three, and one more for each task in between, as in ``wait_for``."""
 
 
 class RequestEnd:
@@ -52,12 +50,18 @@ class RequestEnd:
     async def send_unless_cancelled(self) -> None:
         """Send the end before returning. If this task is cancelled, send it later, unless the call is closed first."""
         try:
-            for _ in range(_PASSES_TO_CANCEL):
-                await anyio.lowlevel.cancel_shielded_checkpoint()
-            if not (is_scope_cancelled() or self._call.closed):
+            await _let_passes_run()
+            is_cancelled = is_scope_cancelled() or cancellation_probe()()
+            if not (is_cancelled or self._call.closed):
                 self.send()
         finally:
-            self._send_after(PASSES_TO_CLOSE)
+            self._send_after(_PASSES)
+
+    async def send_before_reset(self) -> None:
+        """Send the end now, if the last reply has overtaken it. Delay the caller's reset as the end was delayed."""
+        if not (self._call.ended or is_scope_cancelled()):
+            self.send()
+            await _let_passes_run()
 
     def _send_after(self, passes: int) -> None:
         if self._call.replay.ended or self._call.closed or self._home.has_ended():
@@ -66,3 +70,8 @@ class RequestEnd:
             self._home.call_next(lambda: self._send_after(passes - 1))
         else:
             self.send()
+
+
+async def _let_passes_run() -> None:
+    for _ in range(_PASSES):
+        await anyio.lowlevel.cancel_shielded_checkpoint()

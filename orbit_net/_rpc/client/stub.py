@@ -227,7 +227,12 @@ class ResponseStream(CallInfo, Generic[Reply]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._call.close()
+        end = self._call._request_end  # noqa: SLF001
+        try:
+            if end is not None and kind is None:
+                await end.send_before_reset()
+        finally:
+            self._call.close()
 
     async def aclose(self) -> None:
         """Cancel the call if it is still open. Does not wait."""

@@ -155,3 +155,37 @@ async def test_timeouts_before_the_connection_leave_a_call_with_an_iterable_usab
                 await anext(replies)
         assert [reply async for reply in replies] == [b""]
     assert store.committed == [ROWS]
+
+
+async def test_exit_after_the_last_reply_sends_the_end_of_a_finished_generator():
+    class Confirming(Store):
+        async def chat(self, stream):
+            await Echo.chat(self, stream)
+            self.committed.append(ROWS)
+
+    async def rows():
+        for row in ROWS:
+            yield row
+
+    store = Confirming()
+    async with connected(store) as channel, EchoStub(channel).chat(rows()) as replies:
+        assert [await anext(replies) for _ in ROWS] == ROWS
+    assert store.committed == [ROWS]
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_end_in_the_cleanup_of_a_cancelled_asyncio_task_commits_nothing(anyio_backend):
+    async def upload(stub):
+        async with stub.chat() as stream:
+            try:
+                await stream.send_message(b"1")
+                await anyio.sleep_forever()
+            finally:
+                await stream.end()
+                await anyio.lowlevel.checkpoint()
+
+    store = Store()
+    async with connected(store) as channel:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(upload(EchoStub(channel)), 1)
+    assert store.committed == []
