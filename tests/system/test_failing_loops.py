@@ -229,8 +229,10 @@ async def grpcio_adapter(way, *, is_intercepted=False):
 @asynccontextmanager
 async def grpcio_channel(way):
     async with failing_channel(way) as inner, grpcio.wrap_channel(inner) as channel:
+        unary, chat = channel.unary_unary("/a.B/C"), channel.stream_stream("/a.B/C")
         await channel.close()
-        yield methods("grpcio.Channel", channel, channel_ready=[], wait_for_state_change=[channel.get_state()])
+        calls = {"new unary call": lambda: unary(b""), "new stream": lambda: chat().read()}
+        yield calls | methods("grpcio.Channel", channel, channel_ready=[], wait_for_state_change=[channel.get_state()])
 
 
 def directory(way):
