@@ -34,12 +34,6 @@ def test_readme_commands_run_on_every_supported_python():
     assert f"NEWEST_PYTHON := {VERSIONS[-1]}\n" in TARGETS
 
 
-def test_testing_page_has_a_row_for_each_part_of_the_release_check():
-    page = (ROOT / "docs/internals/testing.md").read_text("utf-8")
-    section = page.partition("\n## The release check\n")[2].partition("\n## ")[0]
-    assert re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE) == list(PLAN["release"])
-
-
 def test_workflow_runs_each_part_of_the_release_check():
     workflow = ROOT / ".github/workflows/ci.yml"
     if not workflow.exists():

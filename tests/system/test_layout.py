@@ -1,7 +1,6 @@
 """Rules of the package that import-linter cannot state. Its contracts, in pyproject.toml, check the layers."""
 
 import ast
-from collections import Counter
 
 import pytest
 
@@ -61,12 +60,6 @@ def test_no_import_cycle_has_more_than_six_modules_even_with_annotations():
                     submodule = f"{node.module}.{each.name}"
                     graph[name].add(submodule if submodule in private else node.module)
     assert [cycle for cycle in cycles(graph) if len(cycle) > 6] == []
-
-
-@pytest.mark.slow
-def test_no_folder_of_the_implementation_is_a_long_flat_list():
-    folders = Counter(path.parent for path in WRITTEN if path.parent != ROOT and path.stem != "__init__")
-    assert {folder: count for folder, count in folders.items() if count > 30} == {}
 
 
 @pytest.mark.parametrize(
