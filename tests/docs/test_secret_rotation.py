@@ -18,7 +18,7 @@ from orbit_net.security import ClusterSecret, ClusterSecurity
 from support.etcd_server import free_ports
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark.release]
 
 RUNBOOK = (Path(__file__).parents[2] / "docs" / "operations" / "runbook.md").read_text("utf-8")
 ROUNDS = re.findall(r"^\| \d \| `([A-Z,]+)` \|", RUNBOOK, re.MULTILINE)
