@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 import anyio
 
 from orbit_net._base.aio.alarm import Alarm
-from orbit_net._base.aio.tasks import TaskOwner, start_shared
+from orbit_net._base.aio.tasks import Signal, TaskOwner, start_shared
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._rpc.call_variables import outside_call
@@ -62,6 +62,8 @@ class CoreDriver(Generic[Record]):
         failed: Callable[[StorageError], None] | None = None,
     ) -> None:
         self.failure: StorageError | None = None
+        self.stopped = Signal()
+        """Set when :attr:`serving` becomes false. Several drivers may share one signal."""
         self._core = core
         self._journal: Journal[Record] = Journal(log, self._fail)
         self._alarm = Alarm(core.due, self._tick)
@@ -102,6 +104,7 @@ class CoreDriver(Generic[Record]):
     def stop(self) -> None:
         """Stop executing effects. Does not wait."""
         self._open = False
+        self.stopped.set()
 
     @property
     def serving(self) -> bool:
@@ -115,6 +118,7 @@ class CoreDriver(Generic[Record]):
 
     def _fail(self, error: StorageError) -> None:
         self.failure = error
+        self.stopped.set()
         # A retried Prepare would lock actors for a coordinator that can no longer decide.
         self._cancel()
         if self._failed is not None:

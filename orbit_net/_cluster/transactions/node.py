@@ -5,7 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+import anyio.lowlevel
+
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, entered_twice, opening
+from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
@@ -16,6 +19,7 @@ from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.participants import DurableParticipants
 from orbit_net._cluster.transactions.service import TransactionService
 from orbit_net._cluster.wal.folders import TRANSACTIONS, check_folder
+from orbit_net.errors import ConfigurationError
 from orbit_net.server import ServerSettings
 
 if TYPE_CHECKING:
@@ -62,7 +66,7 @@ class TransactionNode(Openable):
         node = TransactionNode(NodeId("n1"), resolver, directory="/var/lib/orbit")
         node.register("BankAccount", BankAccount())
         async with node, Server([node.service]) as server:
-            await server.serve("0.0.0.0:50051")
+            await server.serve("0.0.0.0:50051", background=[node.wait_stopped])
     """
 
     _served_as = "node.service"
@@ -112,6 +116,8 @@ class TransactionNode(Openable):
             security=security,
         )
         self._opened = False
+        self._has_started = False
+        self._stopped = Signal()
 
     @property
     def server_settings(self) -> ServerSettings:
@@ -147,7 +153,29 @@ class TransactionNode(Openable):
         except BaseException:
             await self.aclose()
             raise
+        self._has_started = True
         return self
+
+    async def wait_stopped(self) -> None:
+        """Wait until the node is closed or one of its logs has failed, after which only a restart helps.
+
+        With ``server.serve(address, background=[node.wait_stopped])``, such a failure drains and ends the server.
+
+        Raises:
+            StorageError: The coordinator's or the participants' log failed.
+            ConfigurationError: The node was not opened.
+        """
+        await anyio.lowlevel.checkpoint()
+        self._check_loop("a transaction node")
+        if not self._has_started:
+            raise ConfigurationError("the transaction node is not open: enter it with 'async with' first")
+        for part in (self.coordinator, self.participants):
+            part._driver.stopped = self._stopped  # noqa: SLF001 - not public
+        while self.coordinator.serving and self.participants.serving:
+            await self._stopped.wait()
+        failure = self.coordinator.failure or self.participants.failure
+        if failure is not None:
+            raise failure
 
     async def aclose(self) -> None:
         """Close the node's transaction coordinator, participants and message sender, in this order."""
