@@ -50,12 +50,19 @@ class RequestEnd:
     async def send_unless_cancelled(self) -> None:
         """Send the end before returning. If this task is cancelled, send it later, unless the call is closed first."""
         try:
+            if not self._flush:  # a batching sender does not wait, and its end follows when it next does
+                return
             await _let_passes_run()
             is_cancelled = is_scope_cancelled() or cancellation_probe()()
             if not (is_cancelled or self._call.closed):
                 self.send()
         finally:
             self._send_after(_PASSES)
+
+    async def wait(self) -> None:
+        """Wait until the end is sent or the call is closed."""
+        while not (self._call.replay.ended or self._call.closed):
+            await anyio.lowlevel.checkpoint()
 
     async def send_before_reset(self) -> None:
         """Send the end now, if the last reply has overtaken it. Delay the caller's reset as the end was delayed."""

@@ -60,8 +60,13 @@ async def bidirectional(stub, rows):
         await anext(replies)
 
 
-async def by_hand(stub, rows):
+async def batched(stub, rows):
+    await by_hand(stub, rows, batch_writes=True)
+
+
+async def by_hand(stub, rows, *, batch_writes=False):
     async with stub.chat() as stream:
+        stream.batch_writes = batch_writes
         async for row in rows:
             await stream.send_message(row)
         await stream.end()
@@ -76,7 +81,7 @@ async def produce(send, error):
             raise error
 
 
-@pytest.mark.parametrize("upload", [as_argument, in_a_nested_task, bidirectional, by_hand])
+@pytest.mark.parametrize("upload", [as_argument, in_a_nested_task, bidirectional, by_hand, batched])
 @pytest.mark.parametrize("is_native", [False, True])
 async def test_upload_is_committed_only_if_its_producer_has_finished(anyio_backend_name, upload, is_native):
     async def run(stub, error):
