@@ -263,7 +263,8 @@ class _Session:
             self._done.append(request.number)
             self._more.set()
             return
-        results = [_result(actor, answer) for actor, answer in zip(request.actors, request.answers, strict=True)]
+        answers = zip(request.actors, request.answers, strict=True)
+        results = [_result(actor, answer, is_decision=not request.prepares) for actor, answer in answers]
         self._respond(request.number, results)
 
     def _respond(self, number: int, results: list[TransactionMessageResponse]) -> None:
@@ -322,10 +323,12 @@ def _targets(request: ExchangeRequestProto) -> list[Target]:
     return [Target(actor_type=actor_type, actor_key=key) for actor_type, key in names]
 
 
-def _result(actor: AddressableReference, answer: TransactionMessage | None) -> TransactionMessageResponse:
+def _result(
+    actor: AddressableReference, answer: TransactionMessage | None, *, is_decision: bool
+) -> TransactionMessageResponse:
     """Return the result for one actor. A missing response is a failure."""
     if answer is None:
-        return TransactionMessageResponse(error_message=f"{actor} failed")
+        return TransactionMessageResponse(error_message=f"{actor} failed", retryable=is_decision)
     error = answer.error or "refused" if isinstance(answer, Acknowledge) and not answer.success else ""
     reply = TransactionMessageConverter.to_proto(answer)
     return TransactionMessageResponse(success=not error, error_message=error, reply=reply)

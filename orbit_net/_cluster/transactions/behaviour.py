@@ -32,6 +32,9 @@ class TransactionParticipant(Protocol):
     a crash. An exception other than :class:`TransactionRefused`, or a result of the wrong type, is logged.
     Any exception in ``prepare`` aborts the transaction. A method is cancelled when its request times out, so ``commit``
     must take less than the coordinator's ``request_timeout``.
+
+    If no decision follows ``prepare``, the :class:`TransactionService` queries the coordinator, and calls ``commit`` or
+    ``abort``. An ``abort`` may come without a ``prepare``, or during one, and is then repeated after it.
     """
 
     async def prepare(
@@ -149,7 +152,7 @@ class Behaviour(Protocol):
         """Return the state after an operation, or raise :class:`TransactionRefused` to vote no.
 
         Any other exception, or a state that is not JSON, is logged and also counts as a no vote. So does returning
-        None after changing ``state`` in place. To delete the state, return None and leave ``state`` as it is.
+        None after changing ``state`` in place. Otherwise None is stored, and the next ``apply`` gets it.
         """
 
 

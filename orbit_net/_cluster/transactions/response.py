@@ -53,6 +53,8 @@ def delivery_of(
         else:
             raise DecodeError(f"TransactionMessageResponse.agreed: it does not answer a {kind.__name__}")
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
+    if error is not None and response.retryable:
+        error.retryable = True
     return new_delivery(error, reply, response.processing_time_ms / 1_000)
 
 

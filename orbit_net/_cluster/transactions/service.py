@@ -7,16 +7,17 @@ import time
 from collections import deque
 from itertools import repeat
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.user_errors import reraise_for_caller
-from orbit_net._base.contracts import Method, check_awaitable, implements
+from orbit_net._base.contracts import Method, implements
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
@@ -42,8 +43,10 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
+from orbit_net._cluster.transactions.participants import DurableParticipants
+from orbit_net._cluster.transactions.recovery.driver import Recovery
 from orbit_net._cluster.transactions.response import PLAIN_YES
-from orbit_net._cluster.transactions.transaction_id import as_text, reference_of
+from orbit_net._cluster.transactions.transaction_id import as_text, name_of, reference_of
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
     MOST_TARGETS,
@@ -62,13 +65,16 @@ from orbit_net.proto.orbit.transactions import (
 from orbit_net.proto.orbit.transactions.services import TransactionServiceBase
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
+    from contextlib import AbstractAsyncContextManager
 
     from grpclib.const import Handler
 
+    from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.transactions.authorization import CoordinatorPort
     from orbit_net._cluster.transactions.behaviour import Participants, TransactionParticipant
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net._cluster.transactions.recovery.branches import Name
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.directory import NodeResolver
@@ -83,8 +89,6 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-Name: TypeAlias = tuple[str, str]
-"""An actor's type and the text of its key."""
 
 _TIMEOUT: Final = 5.0
 """Timeout, in seconds, for a reply that is sent to the coordinator as a separate message."""
@@ -97,7 +101,6 @@ _PARTICIPANTS = (
     Method("find", ("reference",), is_required=False),
     Method("knowing", ("transaction_id",), is_plain=False, is_required=False),
 )
-_DECISIONS: Final = "a participant's commit() and abort()"
 _EXPOSED: Final = "they may read the states of actors, and change them in transactions"
 """The warning that a server logs if unauthenticated peers can reach this service."""
 
@@ -116,7 +119,8 @@ class TransactionService(TransactionServiceBase):
         node_id: This node's ID.
         participants: The local participants. The default is an empty :class:`ParticipantRegistry`.
         coordinator: The local coordinator, if there is one.
-        sender: Sends separate replies, and verifies transactions with their coordinators.
+        sender: Sends separate replies, verifies transactions with their coordinators, and queries those for the
+            outcomes that participants have missed.
         resolver: Determines which nodes are cluster members. Without it, all are.
         security: Authenticates the calling nodes.
         version: The version that health checks report.
@@ -149,6 +153,7 @@ class TransactionService(TransactionServiceBase):
         self._started = clock()
 
         self._exchange = ExchangeService(self)
+        self._branch_recovery = Recovery(self, sender)
         self._unreached = KeyedLogRateLimiter()
         self._interrupted: BoundedDict[int, float] = BoundedDict(_INTERRUPTED_TARGETS)
         """By the hash of a target's name: when a broadcast ended while it waited for that target."""
@@ -156,6 +161,55 @@ class TransactionService(TransactionServiceBase):
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handlers of this service and of the batching exchange stream."""
         return super().__mapping__() | self._exchange.__mapping__()
+
+    def _accept_server_tasks(self, tasks: TaskOwner) -> None:
+        self._branch_recovery.add_owner(tasks)
+
+    # --- recovery --------------------------------------------------------------------------------
+
+    def recovering(self, prepared: Callable[[], Awaitable[Iterable[str]]]) -> AbstractAsyncContextManager[None]:
+        """Return a context manager that finishes the transactions which the participants' database holds as prepared.
+
+        The service queries the coordinator of each, and calls the participant's ``commit`` or ``abort``.
+
+        Args:
+            prepared: Returns the :meth:`TransactionId.to_name` of all prepared transactions. Other names, and those of
+                participants that this service lacks, are ignored. It is called on entry and then every 5 s. If it
+                fails or takes over 30 s, that is logged.
+
+        Raises:
+            ConfigurationError: The service has neither a sender nor a coordinator, or is already recovering.
+
+        Example::
+
+            async with sender, service.recovering(accounts.prepared), Server([service]) as server:
+                await server.serve("127.0.0.1:50052")
+        """
+        return self._branch_recovery.scanning(prepared)
+
+    @property
+    def in_doubt_transactions(self) -> list[TransactionId]:
+        """The IDs of the transactions that this service's participants may have prepared, and have not finished."""
+        if isinstance(self.participants, DurableParticipants):
+            return self.participants.in_doubt_transactions + self._branch_recovery.in_doubt()
+        return self._branch_recovery.in_doubt()
+
+    @checkpoint_failures
+    async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
+        """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).
+
+        The coordinator is queried once more first. Check the other nodes' participants beforehand, so that the outcomes
+        agree. A participant's exception propagates; call this method again with the same outcome then.
+
+        Raises:
+            TransactionRefused: The transaction is not in doubt, or the coordinator is still deciding or has decided.
+                Its decision has been applied.
+        """
+        participants = self.participants
+        if isinstance(participants, DurableParticipants) and transaction_id in participants.in_doubt_transactions:
+            await participants.resolve(transaction_id, commit=commit, reason=reason)
+        else:
+            await self._branch_recovery.resolve(transaction_id, commit=commit, reason=reason)
 
     # --- rpcs ------------------------------------------------------------------------------------
 
@@ -165,11 +219,12 @@ class TransactionService(TransactionServiceBase):
         Fails with INVALID_ARGUMENT if it is malformed, or NOT_FOUND for an unknown target.
         """
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
-        [reference] = targets_of([(request.target_actor_type, request.target_actor_key)])
+        name = request.target_actor_type, request.target_actor_key
+        [reference] = targets_of([name])
         if self._elsewhere(reference, message):
             raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
         [own] = for_each(message, [reference])
-        return _result_of(await self._deliver(reference, own, sender, request))
+        return _result_of(await self._deliver(reference, name, own, sender, request))
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
         """Deliver one two-phase commit message to several actors concurrently, and return each one's result.
@@ -269,9 +324,10 @@ class TransactionService(TransactionServiceBase):
         """Deliver a message to the targets of a broadcast, and return each one's result as :meth:`_deliver` does."""
         answers: dict[Name, Any] = dict.fromkeys(names)  # deliver once to a target that is listed twice
         # Hot path: a registry finds its participants by name, and a brief Commit needs no references otherwise.
-        is_brief_commit = type(message) is Commit and request.inline_reply and request.accepts_agreed
-        registered = registered_by_name(self.participants) if is_brief_commit else {}
-        others = [name for name in answers if name not in registered]
+        is_brief = request.inline_reply and request.accepts_agreed
+        brief_commit = message if is_brief and type(message) is Commit else None
+        registered = registered_by_name(self.participants)
+        others = [name for name in answers if brief_commit is None or name not in registered]
         targets = targets_of(others)
         orders = dict(zip(others, zip(targets, for_each(message, targets), strict=True), strict=True))
         queue = deque(answers)
@@ -284,11 +340,17 @@ class TransactionService(TransactionServiceBase):
             while queue:
                 name = queue.popleft()
                 try:
-                    if (participant := registered.get(name)) is not None:
-                        answers[name] = await self._commit(participant, name, message)
-                    else:
+                    participant = registered.get(name)
+                    if participant is None or brief_commit is None:
                         target, own = orders.get(name) or (reference_of(*name), message)  # it was removed meanwhile
-                        answers[name] = await self._deliver(target, own, sender, request)
+                        answers[name] = await self._deliver(target, name, own, sender, request, participant=participant)
+                    else:
+                        began = self._clock()
+                        try:
+                            await self._branch_recovery.decide(participant, name, brief_commit)
+                            answers[name] = int((self._clock() - began) * 1_000)
+                        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
+                            answers[name] = self._failed_commit(raised, reference_of(*name), brief_commit, began)
                 except anyio.get_cancelled_exc_class():
                     interrupted[hash(name)] = anyio.current_time()
                     raise
@@ -298,48 +360,46 @@ class TransactionService(TransactionServiceBase):
         await drain(deliver, queue, _CONCURRENT_TARGETS)
         return answers
 
-    async def _commit(
-        self, participant: TransactionParticipant, name: Name, message: TransactionMessage
-    ) -> TransactionMessageResponse | int:
-        """Do what :meth:`_deliver` does for a brief Commit, and build the target's reference only if it fails."""
-        began = self._clock()
+    def _failed_commit(
+        self, raised: BaseException, target: AddressableReference, message: Commit, began: float
+    ) -> TransactionMessageResponse:
+        """Return what :meth:`_deliver` does for an exception of ``commit``."""
+        if isinstance(raised, TransactionRefused):
+            reply = Acknowledge(message.transaction_id, target, success=False, error=str(raised))
+            return self._response(str(raised), reply, began)
         try:
-            order = participant.commit(message.transaction_id)
-            try:
-                await order
-            except TypeError:
-                check_awaitable(_DECISIONS, order)
-                raise
-            except TransactionRefused as error:
-                reply = Acknowledge(message.transaction_id, reference_of(*name), success=False, error=str(error))
-                return self._response(str(error), reply, began)
-        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
-            return self._response(self._error_text(raised, reference_of(*name), message), None, began)
-        return int((self._clock() - began) * 1_000)
+            return self._response(self._error_text(raised, target, message), None, began, retryable=True)
+        finally:
+            del raised  # avoids a reference cycle with this frame
 
     async def _deliver(
         self,
         target: AddressableReference,
+        name: Name,
         message: TransactionMessage,
         sender: NodeId,
         request: TransactionMessageRequest | BroadcastMessageRequest,
+        *,
+        participant: TransactionParticipant | None = None,
     ) -> TransactionMessageResponse | int:
         """Deliver a message to one target and return the result. The target's errors are reported, not raised.
 
         A result that only agrees is returned as its processing time in milliseconds; see :func:`_result_of`.
+        ``participant`` is the target's, if the caller has found it.
         """
         began, inline = self._clock(), request.inline_reply
         reply: TransactionMessage | None = None
+        retryable = False
         try:
             # A usual reply is not built if the response only needs to set ``agreed``.
             brief = inline and request.accepts_agreed
             identity = message.transaction_id
-            if isinstance(message, Commit):
-                reply = await _acknowledged(identity, target, self._participant(target).commit(identity), brief=brief)
-            elif isinstance(message, Prepare):
-                reply = await self._vote(target, message, brief=brief)
-            elif isinstance(message, Abort):
-                order = self._participant(target).abort(identity, message.reason)
+            if isinstance(message, Prepare):
+                vote = await self._branch_recovery.prepare(participant or self._participant(target), name, message)
+                if not (brief and isinstance(vote, TransactionVote) and vote == PLAIN_YES):
+                    reply = Vote(identity, target, _checked_type(vote, TransactionVote))
+            elif isinstance(message, (Commit, Abort)):
+                order = self._branch_recovery.decide(participant or self._participant(target), name, message)
                 reply = await _acknowledged(identity, target, order, brief=brief)
             else:
                 brief = False
@@ -352,7 +412,8 @@ class TransactionService(TransactionServiceBase):
             error = reply.error or "" if isinstance(reply, Acknowledge) and not reply.success else ""
         except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
             error = self._error_text(raised, target, message)
-        return self._response(error, reply if inline else None, began)
+            retryable = isinstance(message, (Commit, Abort)) and not isinstance(raised, TransactionRefused)
+        return self._response(error, reply if inline else None, began, retryable=retryable)
 
     def _error_text(self, raised: BaseException, target: AddressableReference, message: TransactionMessage) -> str:
         """Return the text that the peer gets for a target's exception. The details stay in the log.
@@ -369,25 +430,16 @@ class TransactionService(TransactionServiceBase):
             del raised  # avoids a reference cycle with this frame
         return f"{target} failed"
 
-    def _response(self, error: str, reply: TransactionMessage | None, began: float) -> TransactionMessageResponse:
+    def _response(
+        self, error: str, reply: TransactionMessage | None, began: float, *, retryable: bool = False
+    ) -> TransactionMessageResponse:
         return TransactionMessageResponse(
             success=not error,
             error_message=error,
             processing_time_ms=int((self._clock() - began) * 1_000),
             reply=None if reply is None else TransactionMessageConverter.to_proto(reply),
+            retryable=retryable,
         )
-
-    async def _vote(self, target: AddressableReference, message: Prepare, *, brief: bool) -> Vote | None:
-        """Prepare a participant and return its vote. With ``brief``, a plain yes is returned as None."""
-        pending = self._participant(target).prepare(message.transaction_id, message.operations, message.timeout)
-        try:
-            vote: object = await pending
-        except TypeError:
-            check_awaitable("prepare()", pending)
-            raise
-        if brief and isinstance(vote, TransactionVote) and vote == PLAIN_YES:
-            return None
-        return Vote(message.transaction_id, target, _checked_type(vote, TransactionVote))
 
     async def _dispatch(
         self,
@@ -429,11 +481,15 @@ class TransactionService(TransactionServiceBase):
     ) -> TransactionMessage | None:
         """Process a coordinator's response to a participant's query. An undecided state changes nothing."""
         participant = self._participant(target)
+        decision: Commit | Abort
         if state.kind.commits:
-            return await _acknowledged(identity, target, participant.commit(identity))
-        if state.kind.aborts:
-            return await _acknowledged(identity, target, participant.abort(identity, state.details or "aborted"))
-        return None
+            decision = Commit(identity)
+        elif state.kind.aborts:
+            decision = Abort(identity, state.details or "aborted")
+        else:
+            return None
+        order = self._branch_recovery.decide(participant, name_of(target), decision)
+        return await _acknowledged(identity, target, order)
 
     async def _answer(self, reply: TransactionMessage, *, coordinated: bool) -> None:
         """Send a reply as a separate message. ``coordinated`` is whether it comes from the local coordinator."""
@@ -500,9 +556,6 @@ async def _acknowledged(
     """
     try:
         await order
-    except TypeError:
-        check_awaitable(_DECISIONS, order)
-        raise
     # Other exceptions propagate without an acknowledgement, so the coordinator resends the decision.
     except TransactionRefused as error:
         return Acknowledge(identity, as_text(target), success=False, error=str(error))

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import re
+import struct
 import time
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Self
+from urllib.parse import quote, unquote
 from uuid import UUID, uuid4
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance
 from orbit_net._cluster.model.frozen import LONG_LIST
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net._cluster.model.reference import new_reference, new_references, new_string_key, new_string_keys
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import AddressableReference, NodeId, NoKey, StringKey, key_from_text
 
 if TYPE_CHECKING:
@@ -29,6 +33,13 @@ _MARK_START: Final = 24
 """The position of a UUID's last group, whose 48 bits mark the transactions of a decision log."""
 _INT64: Final = 1 << 63
 _UINT64: Final = 1 << 64
+
+NAME_PREFIX: Final = "orbit1/"
+"""The start of a stored name, with the version of its format. Databases hold these names across upgrades."""
+_NAME_NUMBERS: Final = struct.Struct(">16sQQQ")
+"""The UUID, the creation time, the log ID and the sequence number."""
+_MAX_NAME: Final = 199
+"""PostgreSQL's limit on the name of a prepared transaction, in bytes."""
 
 
 @set_module("orbit_net.transactions")
@@ -99,6 +110,49 @@ class TransactionId(Hashed):
     def new(cls, coordinator: NodeId) -> Self:
         """Return a new ID for ``coordinator``. This is :meth:`generate` under its Orbit-RS name."""
         return cls.generate(coordinator)
+
+    def to_name(self, participant: AddressableReference) -> str:
+        """Return a name under which a database can store one participant's part of this transaction.
+
+        It fits PostgreSQL's ``PREPARE TRANSACTION``, and needs no escaping in an SQL string: it has at most 199 ASCII
+        letters, digits and characters of ``/=-_.~``.
+
+        Raises:
+            ConfigurationError: The coordinator's namespace and key and the participant's type and key exceed 134
+                characters in all. Each byte other than a letter, a digit or one of ``-_.~`` counts as three.
+        """
+        instance("participant", participant, AddressableReference, optional=False)
+        numbers = _NAME_NUMBERS.pack(UUID(self.id).bytes, self.created_at, self.log_id, self.number)
+        texts = self.coordinator.namespace, self.coordinator.key, *name_of(participant)
+        escaped = [quote(text, safe="").replace("%", "=") for text in texts]  # drivers take % for a placeholder
+        name = NAME_PREFIX + "/".join([urlsafe_b64encode(numbers).decode().rstrip("="), *escaped])
+        if len(name) > _MAX_NAME:
+            raise ConfigurationError(
+                f"the name of {self} at {participant} has {len(name)} characters, above the limit of {_MAX_NAME}: "
+                "shorten the coordinator's node ID, or move the participant's key into the operation's data"
+            )
+        return name
+
+    @classmethod
+    def from_name(cls, name: str) -> tuple[Self, AddressableReference]:
+        """Return the transaction and the participant of a result of :meth:`to_name`. Raises :class:`DecodeError`.
+
+        The ID has no trace context or count of attempts, and the participant's key is in text form.
+        """
+        instance("name", name, str, optional=False)
+        invalid = f"{quoted(name, _MAX_NAME)} is not a result of TransactionId.to_name()"
+        try:
+            numbers, *texts = name.removeprefix(NAME_PREFIX).split("/")
+            uuid, created_at, log_id, number = _NAME_NUMBERS.unpack(urlsafe_b64decode(numbers + "=="))
+            namespace, node, actor_type, key = (unquote(text.replace("=", "%")) for text in texts)
+            identity = cls(str(UUID(bytes=uuid)), NodeId(node, namespace), created_at, log_id, number)
+            participant = reference_of(actor_type, key)
+            is_canonical = identity.to_name(participant) == name
+        except (ConfigurationError, ValueError, struct.error) as error:
+            raise DecodeError(invalid) from error
+        if not is_canonical:
+            raise DecodeError(invalid)
+        return identity, participant
 
     @property
     def place(self) -> int:

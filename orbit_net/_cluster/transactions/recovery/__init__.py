@@ -1,0 +1,1 @@
+"""Recovery for the two-phase commit participants that a program implements itself."""

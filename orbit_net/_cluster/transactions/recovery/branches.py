@@ -1,0 +1,227 @@
+"""The unfinished transactions of a program's own participants, as a sans-IO state machine.
+
+A *branch* is one participant's part of one transaction, as in XA. Under presumed abort a coordinator forgets what it
+has not committed, so the participant's side must ask. Four rules ensure that each branch gets its outcome:
+
+1. A branch exists from the start of ``prepare``, because one that fails or is cancelled may have prepared all the same.
+   It ends with a no vote, or with a decision that began while no ``prepare`` ran. So a decision never waits for a hung
+   ``prepare``, and is executed again after it.
+2. Recent decisions are retained, and a Prepare that arrives after one does not reach the participant.
+3. A branch is *due* for a query only after a fault: the Prepare's timeout has passed, or its connection has closed.
+4. Nothing here is durable. A *scan* of the program's database finds the branches of an earlier process, and those
+   whose statement reached the database after their abort.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from orbit_net._base.lru import BoundedDict
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
+from orbit_net._cluster.transactions.core.messages import Abort, Commit, TransactionVote
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from orbit_net._cluster.transactions.core.messages import Prepare, TransactionState
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
+
+Name: TypeAlias = tuple[str, str]
+"""An actor's type and the text of its key."""
+Decision: TypeAlias = Commit | Abort
+_Key: TypeAlias = tuple[object, Name]
+
+MAX_BRANCHES: Final = 50_000
+"""Unfinished branches, in about 40 MB: fifty transactions of the largest size. Beyond that the oldest is dropped."""
+_RETAINED: Final = 10_000
+"""Decisions that are retained, as many as the built-in participants retain."""
+_MAX_KEY: Final = 1_000
+"""Maximum characters of an actor key whose decision is retained. Peers control the length."""
+_FIRST_DELAY: Final = 1.0
+"""Seconds for a decision to arrive after the Prepare's timeout, and between the first two attempts. It then doubles."""
+_MAX_DELAY: Final = 10.0
+"""Maximum seconds between attempts. It is short because a branch holds row locks."""
+_REPEATED_ABORTS: Final = 15
+"""Further aborts, over two minutes, after a cancelled ``prepare``: it may have left a thread that still runs."""
+
+_fields: Final = attrgetter("id", "created_at", "coordinator.key", "coordinator.namespace")
+"""What identifies a transaction. Hot path: unlike the ID, this is hashed and compared without a Python call."""
+
+
+@dataclass(slots=True, eq=False)
+class Branch:
+    """One participant's part of a transaction. ``preparing`` and ``deciding`` count its methods that are running."""
+
+    key: _Key
+    id: TransactionId
+    name: Name
+    due: float
+    delay: float = _FIRST_DELAY
+    preparing: int = 0
+    deciding: int = 0
+    decision: Decision | None = None
+    repeats: int = 0
+    may_be_prepared: bool = False
+    was_scanned: bool = False
+    is_disconnected: Callable[[], bool] | None = None
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether it has outlasted enough attempts for a warning."""
+        return self.delay >= _MAX_DELAY
+
+
+def decision_of(identity: TransactionId, state: TransactionState) -> Decision | None:
+    """Return the decision that a coordinator's response proves, or None."""
+    if state in (PRESUMED_ABORTED, FORGOTTEN):
+        # Only a coordinator numbers its transactions. A manual one is in no log, and may still commit.
+        return Abort(identity, "presumed aborted") if identity.log_id or identity.number else None
+    if state.kind.commits:
+        return Commit(identity)
+    return Abort(identity, state.details or "aborted") if state.kind.aborts else None
+
+
+class Branches:
+    """The branches of one service. ``dropped`` counts those that have exceeded :data:`MAX_BRANCHES`."""
+
+    def __init__(self) -> None:
+        self.unfinished: OrderedDict[_Key, Branch] = OrderedDict()
+        self.dropped = 0
+        self._committed: BoundedDict[_Key, bool] = BoundedDict(_RETAINED)
+        self._ended_in_scan: set[_Key] | None = None
+
+    # --- requests --------------------------------------------------------------------------------
+
+    def begin_prepare(self, name: Name, message: Prepare, now: float) -> Branch | TransactionVote:
+        """Return the branch for which to call ``prepare``, or the vote if the transaction is already decided."""
+        identity = message.transaction_id
+        key = _fields(identity), name
+        is_committed = self._committed.get(key)
+        if is_committed is False:
+            return TransactionVote.no("the transaction has been aborted")
+        if is_committed and identity.log_id:
+            return TransactionVote.yes()
+        due = now + message.timeout + _FIRST_DELAY
+        branch = self.unfinished.get(key)
+        if branch is None:
+            branch = Branch(key, identity, name, due)
+            # A program may use the ID of a manual commit again. Only its participant can tell that from a duplicate.
+            if not is_committed:
+                self.unfinished[key] = branch
+            if len(self.unfinished) > MAX_BRANCHES:
+                self.unfinished.popitem(last=False)
+                self.dropped += 1
+        branch.due = due
+        branch.preparing += 1
+        return branch
+
+    def end_prepare(self, branch: Branch, *, voted_no: bool = False, cancelled: bool = False) -> Decision | None:
+        """Record the end of ``prepare``. Return a decision that has overtaken it, which must be executed again."""
+        branch.preparing -= 1
+        if not voted_no:
+            branch.may_be_prepared = True
+        if cancelled:
+            branch.repeats = _REPEATED_ABORTS
+        if branch.preparing:
+            return None
+        if not branch.may_be_prepared:
+            self.end(branch)
+            return None
+        return branch.decision
+
+    def begin_decision(self, name: Name, decision: Decision) -> Branch | None:
+        """Record the start of ``commit`` or ``abort``. Return the branch that its success would end, if any."""
+        identity = decision.transaction_id
+        key = _fields(identity), name
+        branch = self.unfinished.get(key)
+        commits = isinstance(decision, Commit)
+        is_unprepared_commit = commits and branch is None and not identity.log_id
+        if key not in self._committed and not is_unprepared_commit and len(name[1]) <= _MAX_KEY:
+            self._committed[key] = commits
+        if branch is None:
+            return None
+        branch.decision = decision
+        if branch.preparing:
+            return None
+        branch.deciding += 1
+        return branch
+
+    def end_decision(self, branch: Branch, now: float, *, succeeded: bool) -> None:
+        """Record the end of ``commit`` or ``abort``. One that has failed is repeated when the branch is due."""
+        branch.deciding -= 1
+        if not succeeded:
+            branch.due = now + branch.delay
+        elif branch.repeats and isinstance(branch.decision, Abort):
+            branch.repeats -= 1
+            branch.may_be_prepared = False
+            branch.due = now + branch.delay
+        else:
+            self.end(branch)
+
+    def refused(self, name: Name, decision: Decision) -> None:
+        """Record that a participant can never execute a decision."""
+        key = _fields(decision.transaction_id), name
+        if self._committed.get(key) is isinstance(decision, Commit):
+            del self._committed[key]
+        branch = self.unfinished.get(key)
+        if branch is not None and not branch.preparing:
+            self.end(branch)
+
+    def end(self, branch: Branch) -> None:
+        """Discard a branch that has finished."""
+        if self.unfinished.get(branch.key) is branch:
+            del self.unfinished[branch.key]
+            if self._ended_in_scan is not None:
+                self._ended_in_scan.add(branch.key)
+
+    # --- recovery --------------------------------------------------------------------------------
+
+    def is_waiting(self, branch: Branch) -> bool:
+        """Return whether a branch is unfinished, and none of its methods is running."""
+        return not branch.preparing and not branch.deciding and self.unfinished.get(branch.key) is branch
+
+    def in_doubt(self) -> list[Branch]:
+        """Return the branches that may be prepared."""
+        return [branch for branch in self.unfinished.values() if branch.may_be_prepared]
+
+    def due(self, now: float) -> list[Branch]:
+        """Return the branches that need a query or another attempt at their decision, the longest waiting first."""
+        found = []
+        for branch in self.unfinished.values():
+            is_due = branch.due <= now or (branch.is_disconnected is not None and branch.is_disconnected())
+            if is_due and self.is_waiting(branch):
+                found.append(branch)
+        return sorted(found, key=attrgetter("due"))
+
+    def postpone(self, branch: Branch, now: float) -> None:
+        """Record an attempt, and schedule the next one."""
+        branch.is_disconnected = None
+        branch.due = now + branch.delay
+        branch.delay = min(2 * branch.delay, _MAX_DELAY)
+
+    def begin_scan(self) -> None:
+        """Record the start of a scan. Its result may list branches that end meanwhile."""
+        self._ended_in_scan = set()
+
+    def cancel_scan(self) -> None:
+        """Record that a scan has no result."""
+        self._ended_in_scan = None
+
+    def end_scan(self, prepared: Iterable[tuple[TransactionId, Name]], now: float) -> None:
+        """Add the branches that the database holds, and end those that an operator has finished there."""
+        ended, self._ended_in_scan = self._ended_in_scan or set(), None
+        found: dict[_Key, TransactionId] = {(_fields(identity), name): identity for identity, name in prepared}
+        for branch in list(self.unfinished.values()):
+            if branch.key in found:
+                branch.was_scanned = branch.may_be_prepared = True
+            elif branch.was_scanned and self.is_waiting(branch):
+                self.end(branch)
+        for key, identity in found.items():
+            if key in self.unfinished or key in ended or len(self.unfinished) >= MAX_BRANCHES:
+                continue
+            branch = self.unfinished[key] = Branch(key, identity, key[1], now, may_be_prepared=True, was_scanned=True)
+            if key in self._committed:
+                branch.decision = Commit(identity) if self._committed[key] else Abort(identity, "aborted")

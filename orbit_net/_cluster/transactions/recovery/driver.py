@@ -1,0 +1,404 @@
+"""Calls a program's own participants, and queries coordinators on their behalf. :mod:`.branches` has the rules.
+
+A service is not opened or closed. So the background task, which exists only while a branch is unfinished, belongs to
+the ``recovering()`` block or to a server of the service. Without either, it belongs to the sender.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from contextlib import asynccontextmanager, suppress
+from math import inf
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import anyio
+
+from orbit_net._base.aio.gather import drain
+from orbit_net._base.aio.tasks import TaskOwner, start_shared
+from orbit_net._base.aio.user_errors import reraise_for_caller
+from orbit_net._base.contracts import check_awaitable
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
+from orbit_net._base.lru import BoundedDict
+from orbit_net._base.validation import invalid_argument
+from orbit_net._cluster.transactions.authorization import state_for_participant
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Commit,
+    QueryStatus,
+    StateKind,
+    StatusResponse,
+    TransactionVote,
+    VoteKind,
+)
+from orbit_net._cluster.transactions.participants import DurableParticipant
+from orbit_net._cluster.transactions.recovery.branches import MAX_BRANCHES, Branch, Branches, decision_of
+from orbit_net._cluster.transactions.transaction_id import NAME_PREFIX, TransactionId, name_of, reference_of
+from orbit_net._cluster.transactions.transport import coordinator_of
+from orbit_net._rpc.server.call import watch_connection
+from orbit_net.errors import ConfigurationError, DecodeError, OrbitError, TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+
+    from orbit_net._cluster.transactions.behaviour import TransactionParticipant
+    from orbit_net._cluster.transactions.core.messages import Prepare, TransactionState
+    from orbit_net._cluster.transactions.recovery.branches import Decision, Name
+    from orbit_net._cluster.transactions.service import TransactionService
+    from orbit_net._cluster.transactions.transport import TransactionMessageSender
+    from orbit_net.model import NodeId
+
+    ListPrepared: TypeAlias = Callable[[], Awaitable[Iterable[str]]]
+
+_TICK: Final = 0.5
+"""Seconds between checks for due branches. Polling spares each transaction a timer."""
+_SCAN_INTERVAL: Final = 5.0
+"""Seconds between scans of the program's database: one cheap query, and a short time for a forgotten row lock."""
+_QUERY_TIMEOUT: Final = 5.0
+"""Seconds for a status query, as for the built-in participants."""
+_CALL_TIMEOUT: Final = 30.0
+"""Seconds for a method of the program: the default ``request_timeout``."""
+_SHIELDED_TIMEOUT: Final = 2.0
+"""Seconds for the decision after a late ``prepare``, which delays a server's close. A slower one is repeated."""
+_PAUSE: Final = 2.0
+"""Seconds without queries to a coordinator that has not responded, however many transactions wait for it."""
+_CONCURRENT: Final = 4
+"""Transactions of one coordinator that are recovered at once. Each may need a database connection."""
+_PER_ROUND: Final = 100
+"""Transactions of one coordinator per tick, which limits the queries to one that has lost its log."""
+_MAX_ROUNDS: Final = 64
+"""Coordinators that are queried at once. An unauthenticated peer can name any number."""
+
+_log = logging.getLogger("orbit_net.transactions")
+
+
+class Recovery:
+    """Runs the methods of a service's participants, and brings each branch to its outcome.
+
+    The built-in participants recover by themselves, and get no branch.
+    """
+
+    def __init__(self, service: TransactionService, sender: TransactionMessageSender | None) -> None:
+        self._service = service
+        self._sender = sender
+        self._branches = Branches()
+        self._owners: list[TaskOwner] = []
+        self._watcher: TaskOwner | None = None
+        self._is_scanning = False
+        self._rounds: set[NodeId] = set()
+        self._paused_until: BoundedDict[NodeId, float] = BoundedDict(_MAX_ROUNDS)
+        self._logged = KeyedLogRateLimiter()
+
+    # --- requests --------------------------------------------------------------------------------
+
+    async def prepare(self, participant: TransactionParticipant, name: Name, message: Prepare) -> object:
+        """Prepare a participant, and return what should be a vote."""
+        identity = message.transaction_id
+        if type(participant) is DurableParticipant:
+            return await participant.prepare(identity, message.operations, message.timeout)
+        branch = self._branches.begin_prepare(name, message, anyio.current_time())
+        if not isinstance(branch, Branch):
+            return branch
+        if identity.log_id:  # a manual transaction may outlive its sender
+            branch.is_disconnected = watch_connection()
+        if self._watcher is None or not self._watcher.running:
+            self._start_watching()
+        try:
+            pending = participant.prepare(identity, message.operations, message.timeout)
+            try:
+                vote: object = await pending
+            except TypeError:
+                check_awaitable("prepare()", pending)
+                raise
+        except BaseException as error:
+            decision = self._branches.end_prepare(branch, cancelled=not isinstance(error, Exception))
+            if decision is not None and not isinstance(error, GeneratorExit):
+                await self._execute_shielded(branch, decision)
+            raise
+        voted_no = isinstance(vote, TransactionVote) and vote.kind is VoteKind.NO
+        decision = self._branches.end_prepare(branch, voted_no=voted_no)
+        if decision is not None:
+            await self._execute_shielded(branch, decision)
+        return TransactionVote.no("the transaction has been aborted") if isinstance(decision, Abort) else vote
+
+    async def decide(self, participant: TransactionParticipant, name: Name, decision: Decision) -> None:
+        """Commit or abort a participant. Its exceptions propagate."""
+        branch = None
+        if type(participant) is not DurableParticipant:
+            branch = self._branches.begin_decision(name, decision)
+        succeeded = False
+        try:
+            if isinstance(decision, Commit):
+                pending = participant.commit(decision.transaction_id)
+            else:
+                pending = participant.abort(decision.transaction_id, decision.reason)
+            try:
+                await pending
+            except TypeError:
+                check_awaitable("a participant's commit() and abort()", pending)
+                raise
+            succeeded = True
+        except TransactionRefused:
+            self._branches.refused(name, decision)
+            raise
+        finally:
+            if branch is not None:
+                self._branches.end_decision(branch, anyio.current_time(), succeeded=succeeded)
+
+    # --- the operator ----------------------------------------------------------------------------
+
+    def in_doubt(self) -> list[TransactionId]:
+        """Return the transactions that may be prepared."""
+        return list(dict.fromkeys(branch.id for branch in self._branches.in_doubt()))
+
+    async def resolve(self, identity: TransactionId, *, commit: bool, reason: str) -> None:
+        """Force an outcome, unless the coordinator knows it or has yet to decide."""
+        identity = self._branches_of(identity)[0].id  # the caller's copy may lack the log ID
+        state = await self._query(identity)
+        branches = self._branches_of(identity)
+        known = next((branch.decision for branch in branches if branch.decision is not None), None)
+        if known is None and state is not None:
+            known = decision_of(identity, state)
+        if known is None and _is_undecided(state):
+            raise TransactionRefused(f"the outcome of {identity} was not forced: its coordinator reports {state}")
+        forced = Commit(identity) if commit else Abort(identity, reason)
+        for branch in branches:
+            await self.decide(self._participant(branch), branch.name, known or forced)
+        if known is not None and (state is not None or type(known) is not type(forced)):
+            decided = type(known).__name__
+            raise TransactionRefused(f"the outcome of {identity} was not forced: the decision is {decided}")
+        _log.warning(
+            "in-doubt transaction %s was forced to %s on %s without its coordinator (heuristic decision): %s",
+            identity,
+            "COMMITTED" if commit else "ABORTED",
+            self._service.node_id,
+            reason,
+        )
+
+    def _branches_of(self, identity: TransactionId) -> list[Branch]:
+        branches = [branch for branch in self._branches.in_doubt() if branch.id == identity]
+        if not branches:
+            raise TransactionRefused(f"{identity} is not in doubt on {self._service.node_id}")
+        return branches
+
+    # --- scans -----------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def scanning(self, prepared: ListPrepared) -> AsyncIterator[None]:
+        """Scan the program's database on entry, and then periodically during the block."""
+        if not callable(prepared):
+            raise invalid_argument("prepared", prepared, "an async function that returns names of transactions")
+        if self._sender is None and self._service.coordinator is None:
+            raise ConfigurationError("recovering() must query coordinators: give the TransactionService a sender")
+        if self._is_scanning:
+            raise ConfigurationError("recovering() is already running: list all prepared transactions in one function")
+        self._is_scanning = True
+        try:
+            async with TaskOwner("a transaction service") as tasks:
+                self.add_owner(tasks)
+                await self._scan(prepared)
+                tasks.start_soon(self._keep_scanning, prepared)
+                yield
+        finally:
+            self._is_scanning = False
+
+    async def _keep_scanning(self, prepared: ListPrepared) -> None:
+        while True:
+            await anyio.sleep(_SCAN_INTERVAL)
+            await self._scan(prepared)
+
+    async def _scan(self, prepared: ListPrepared) -> None:
+        self._branches.begin_scan()
+        try:
+            with anyio.fail_after(_CALL_TIMEOUT):
+                pending = prepared()
+                check_awaitable("the argument of recovering()", pending)
+                found = list(self._ours(await pending))
+        except BaseException as error:  # noqa: BLE001 - user code
+            self._branches.cancel_scan()
+            reraise_for_caller(error)
+            level = self._logged.level("scan", anyio.current_time(), logging.ERROR)
+            node = self._service.node_id
+            _log.log(level, "failed to list the prepared transactions of %s; retrying", node, exc_info=True)
+        else:
+            self._branches.end_scan(found, anyio.current_time())
+            self._start_watching()
+
+    def _ours(self, names: Iterable[str]) -> Iterator[tuple[TransactionId, Name]]:
+        """Yield the branches of this service's participants. Other programs may use the same database."""
+        for name in names:
+            if not isinstance(name, str):
+                raise invalid_argument("a prepared transaction", name, "a str from TransactionId.to_name()")
+            if not name.startswith(NAME_PREFIX):
+                continue
+            try:
+                identity, actor = TransactionId.from_name(name)
+            except DecodeError as error:
+                level = self._logged.level("name", anyio.current_time())
+                _log.log(level, "cannot recover a prepared transaction: %s; finish it in the database", error)
+                continue
+            if self._service.participants.find(actor) is not None:
+                yield identity, name_of(actor)
+
+    # --- the background task ---------------------------------------------------------------------
+
+    def add_owner(self, tasks: TaskOwner) -> None:
+        """Allow the background task to run in ``tasks``."""
+        self._owners = [*(owner for owner in self._owners if owner.running), tasks]
+        self._start_watching()
+
+    def _start_watching(self) -> None:
+        if not self._branches.unfinished or (self._watcher is not None and self._watcher.running):
+            return
+        for owner in self._owners or [getattr(self._sender, "_tasks", None)]:
+            if isinstance(owner, TaskOwner) and owner.running:
+                with suppress(ConfigurationError, RuntimeError):  # it belongs to another event loop
+                    start_shared(owner, self._watch, owner)
+                    self._watcher = owner
+                    return
+
+    async def _watch(self, tasks: TaskOwner) -> None:
+        try:
+            while self._branches.unfinished:
+                await anyio.sleep(_TICK)
+                self._start_rounds(tasks)
+                self._warn_of_dropped()
+        finally:
+            if self._watcher is tasks:
+                self._watcher = None
+            if not tasks.running:
+                self._start_watching()
+
+    def _start_rounds(self, tasks: TaskOwner) -> None:
+        due: dict[NodeId, dict[TransactionId, list[Branch]]] = {}
+        for branch in self._branches.due(anyio.current_time()):
+            due.setdefault(branch.id.coordinator, {}).setdefault(branch.id, []).append(branch)
+        for node, transactions in due.items():
+            if node not in self._rounds and len(self._rounds) < _MAX_ROUNDS:
+                self._rounds.add(node)
+                tasks.start_soon(self._round, node, deque(list(transactions.values())[:_PER_ROUND]))
+
+    async def _round(self, node: NodeId, queue: deque[list[Branch]]) -> None:
+        """Make one attempt at each due transaction of a coordinator."""
+
+        async def work() -> None:
+            while queue:
+                await self._recover(queue.popleft())
+
+        try:
+            await drain(work, queue, _CONCURRENT)
+        finally:
+            self._rounds.discard(node)
+
+    async def _recover(self, branches: list[Branch]) -> None:
+        """Make one attempt at finishing the branches of one transaction."""
+        identity = branches[0].id
+        is_paused = anyio.current_time() < self._paused_until.get(identity.coordinator, -inf)
+        undecided = []
+        for branch in filter(self._branches.is_waiting, branches):
+            self._branches.postpone(branch, anyio.current_time())
+            if branch.decision is not None:
+                await self._execute(branch, branch.decision)
+            elif not is_paused and await self._has_finished(branch):
+                self._branches.end(branch)
+            else:
+                undecided.append(branch)
+        if is_paused or not undecided:
+            return
+        state = await self._query(identity)
+        decision = None if state is None else decision_of(identity, state)
+        # A decision that has arrived meanwhile takes precedence: a finished commit may be presumed aborted.
+        for branch in filter(self._branches.is_waiting, undecided):
+            if (outcome := branch.decision or decision) is not None:
+                await self._execute(branch, outcome)
+            elif not _is_undecided(state) and (state is not None or branch.is_overdue):
+                self._warn_of_doubt(branch, state)
+
+    async def _has_finished(self, branch: Branch) -> bool:
+        """Return whether a participant has learned the outcome by itself."""
+        try:
+            with anyio.fail_after(_QUERY_TIMEOUT):
+                state = await self._participant(branch).get_transaction_state(branch.id)
+            has_outcome = state is not None and state.kind in (StateKind.COMMITTED, StateKind.ABORTED)
+        except BaseException as error:  # noqa: BLE001 - user code, and the method is optional
+            reraise_for_caller(error)
+            return False
+        return has_outcome and self._branches.is_waiting(branch)
+
+    async def _query(self, identity: TransactionId) -> TransactionState | None:
+        """Return the coordinator's response, or None. Orbit-RS responds in a separate message, if at all."""
+        node, service = identity.coordinator, self._service
+        try:
+            with anyio.fail_after(_CALL_TIMEOUT):  # a program's own sender may ignore the timeout
+                if node == service.node_id and service.coordinator is not None:
+                    return await state_for_participant(service.coordinator, self._sender, identity)
+                if self._sender is None:
+                    return None
+                query = QueryStatus(identity)
+                reply = await self._sender.send_message(coordinator_of(node), query, node=node, timeout=_QUERY_TIMEOUT)
+        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
+            reraise_for_caller(error)
+            now = anyio.current_time()
+            self._paused_until[node] = now + _PAUSE
+            if isinstance(error, (OrbitError, OSError)):
+                _log.debug("failed to send %s to %s: %r", "QueryStatus", node, error)
+            else:
+                level = self._logged.level("sender", now, logging.ERROR)
+                _log.log(level, "transaction sender %r failed", self._sender, exc_info=True)
+            return None
+        return reply.state if isinstance(reply, StatusResponse) else None
+
+    async def _execute(self, branch: Branch, decision: Decision) -> None:
+        """Execute a decision for which no request waits. The coordinator resends a commit to get it acknowledged."""
+        try:
+            with anyio.fail_after(_CALL_TIMEOUT):
+                await self.decide(self._participant(branch), branch.name, decision)
+        except BaseException as error:  # noqa: BLE001 - a participant may raise anything
+            reraise_for_caller(error)
+            level = self._logged.level("decision", anyio.current_time(), logging.ERROR)
+            actor = reference_of(*branch.name)
+            _log.log(level, "participant %s failed to process %s", actor, type(decision).__name__, exc_info=True)
+
+    async def _execute_shielded(self, branch: Branch, decision: Decision) -> None:
+        with anyio.move_on_after(_SHIELDED_TIMEOUT, shield=True):
+            await self._execute(branch, decision)
+
+    def _participant(self, branch: Branch) -> TransactionParticipant:
+        actor = reference_of(*branch.name)
+        participant = self._service.participants.find(actor)
+        if participant is None:
+            self._branches.end(branch)  # the program has removed it
+            raise TransactionRefused(f"there is no transaction participant {actor} on {self._service.node_id}")
+        return participant
+
+    def _warn_of_doubt(self, branch: Branch, state: TransactionState | None) -> None:
+        if state is not None:
+            cause = f"reports {state}"
+        elif self._sender is None:
+            cause = "cannot be queried, because the TransactionService has no sender"
+        else:
+            cause = "does not respond"
+        _log.log(
+            self._logged.level(branch.id.coordinator, anyio.current_time()),
+            "%s is in doubt at the participant %s: its coordinator %s. If no decision can arrive, check the outcome "
+            "on the other participants, and pass it to TransactionService.resolve() or apply it in the database. "
+            "TransactionService.in_doubt_transactions lists all such transactions",
+            branch.id,
+            reference_of(*branch.name),
+            cause,
+        )
+
+    def _warn_of_dropped(self) -> None:
+        if self._branches.dropped and self._logged.count("dropped", anyio.current_time()):
+            _log.warning(
+                "%s has over %d votes without a decision, and no longer queries for the oldest %d. "
+                "TransactionService.recovering() finds them again",
+                self._service.node_id,
+                MAX_BRANCHES,
+                self._branches.dropped,
+            )
+            self._branches.dropped = 0
+
+
+def _is_undecided(state: TransactionState | None) -> bool:
+    return state is not None and state.kind in (StateKind.PREPARING, StateKind.PREPARED)
