@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
     from orbit_net._cluster.transactions.node import TransactionNode
     from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
+    from orbit_net._cluster.transactions.placement.move import move_states
     from orbit_net._cluster.transactions.service import TransactionService
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -98,6 +99,7 @@ else:
             "orbit_net._cluster.transactions.log": ["DecisionLog", "MemoryLog", "MemoryVoteLog", "VoteLog"],
             "orbit_net._cluster.transactions.node": ["TransactionNode"],
             "orbit_net._cluster.transactions.participants": ["DurableParticipant", "DurableParticipants"],
+            "orbit_net._cluster.transactions.placement.move": ["move_states"],
             "orbit_net._cluster.transactions.service": ["TransactionService"],
         },
     )
@@ -161,6 +163,7 @@ __all__ = [
     "VoteLog",
     "as_text",
     "coordinator_of",
+    "move_states",
     "retry_table",
 ]
 

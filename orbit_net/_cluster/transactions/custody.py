@@ -1,7 +1,7 @@
-"""Hooks by which a cluster node guards, exports and imports the two-phase commit state of a :class:`TransactionNode`.
+"""Hooks that guard, list, export and import the two-phase commit state of a :class:`TransactionNode`.
 
-The hooks are in a separate class, :class:`Custody`, so that they stay out of the public API. That class therefore
-accesses private members of the node's coordinator and participants.
+The hooks are in separate classes, so that they stay out of the public API. These classes therefore access private
+members of the node's coordinator, participants and log.
 """
 
 # ruff: noqa: SLF001
@@ -10,10 +10,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._base.aio.tasks import start_shared
+from orbit_net._cluster.feature_settings import ParticipantConfig
+from orbit_net._cluster.transactions.core.participant import ParticipantCore
+from orbit_net._cluster.transactions.core.records import Stored
+from orbit_net._cluster.transactions.disk import DiskVoteLog
+from orbit_net._cluster.wal import LocalFiles
+from orbit_net.model import NodeId
+
 if TYPE_CHECKING:
-    from orbit_net._cluster.transactions.core.records import Stored
+    from collections.abc import Callable, Collection, Coroutine
+    from pathlib import Path
+
     from orbit_net._cluster.transactions.node import TransactionNode
-    from orbit_net._cluster.transactions.participants import Admission
+    from orbit_net._cluster.transactions.participants import Admission, DurableParticipants
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
+    from orbit_net.model import AddressableReference
 
 
 class Custody:
@@ -47,3 +59,76 @@ class Custody:
         effects: Any = self._core._import(stored)  # the built-in logs accept checkpoint records anywhere
         self._participants._driver.do(effects)
         await self._participants._driver.sync()
+
+
+class Inventory:
+    """The actors that have a state in ``participants``, for the check of their placement."""
+
+    def __init__(self, participants: DurableParticipants) -> None:
+        self._core = participants._core
+        self._tasks = participants._driver.tasks
+        self.is_in_custody = participants._admission is not None
+        log = participants._log
+        self.directory: Path | None = None
+        if isinstance(log, DiskVoteLog) and isinstance(log._files, LocalFiles):
+            self.directory = log._log.path
+
+    def actors(self) -> list[AddressableReference]:
+        """Return the actors with a committed or prepared state."""
+        prepared = [actor for (actor, _), state in self._core._votes.items() if state is not None]
+        return [*self._core._states, *prepared]
+
+    def has_state(self, actor: AddressableReference) -> bool:
+        """Return whether an actor has a committed state."""
+        return actor in self._core._states
+
+    def possibly_manual(self, actors: Collection[AddressableReference]) -> list[AddressableReference]:
+        """Return those of ``actors`` that, as far as the history shows, only manual transactions may have written."""
+        if not actors:
+            return []
+        applied, horizons = self._core._history.export()
+        known = (*applied, *self._core._votes)
+        manual = {actor for actor, identity in known if not identity.log_id}
+        has_pruned_manual = any(not log_id for _, log_id in horizons)
+        if not manual and not has_pruned_manual:
+            return []
+        coordinated = {actor for actor, identity in known if identity.log_id}
+        return [actor for actor in actors if (has_pruned_manual or actor in manual) and actor not in coordinated]
+
+    def watch_votes(self, callback: Callable[[AddressableReference, TransactionId], None]) -> None:
+        """Call ``callback`` before each vote. Not for participants in a :class:`Custody`, which uses the same hook."""
+        self._core._admit = callback
+
+    def start_task(self, task: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
+        """Run a task until the participants close."""
+        start_shared(self._tasks, task, *args)
+
+
+class OfflineVoteLog(DiskVoteLog):
+    """The vote log of a stopped node, with the export and import that :class:`Custody` has for a running one.
+
+    Each change blocks, and is one checkpoint. So it is atomic, and needs no record that earlier releases lack.
+    """
+
+    def _check_usable(self) -> None:
+        """Accept a log that is part of an unfinished move."""
+
+    def _core(self) -> ParticipantCore:
+        core = ParticipantCore(NodeId("offline"), ParticipantConfig(), {})
+        core.recover(self._votes.load(), 0.0)
+        return core
+
+    def copy_to(self, other: OfflineVoteLog, actors: Collection[AddressableReference]) -> None:
+        """Add the states of ``actors`` to another log, with the history that detects duplicates of their commits."""
+        stored = self._core()._export()
+        states = {actor: stored.states[actor] for actor in actors}
+        applied = [name for name in stored.applied if name[0] in states]
+        other._votes.write(other._core()._import(Stored(states, (), applied, stored.horizons)).records)
+        other.checkpoint()
+
+    def discard(self, actors: Collection[AddressableReference]) -> None:
+        """Remove the states of ``actors``. Their history stays, so that a duplicate cannot create them again."""
+        for actor in actors:
+            del self._votes._states[actor]
+        if actors:
+            self.checkpoint()

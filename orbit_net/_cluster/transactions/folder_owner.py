@@ -28,12 +28,19 @@ _FORMAT: Final = 1
 _log = logging.getLogger("orbit_net.transactions")
 
 
+def stored_owner(folder: Path) -> str | None:
+    """Return the name of the folder's node, or None if the file is missing or damaged. Blocks."""
+    try:
+        return str(read_json((folder / _NAME).read_text("utf-8-sig"))["node"])
+    except (OSError, ValueError, LookupError, TypeError):
+        return None
+
+
 def check_owner(folder: Path, node_id: NodeId) -> None:
     """Log a warning if the folder has another node's name, or give it this node's if it has none. Blocks."""
     path = folder / _NAME
-    try:
-        owner = read_json(path.read_text("utf-8-sig"))["node"]
-    except (OSError, ValueError, LookupError, TypeError):
+    owner = stored_owner(folder)
+    if owner is None:
         with suppress(OSError):  # the logs report a folder that is not writable
             path.touch(FILE)
             path.write_bytes(json.dumps({"format": _FORMAT, "node": str(node_id)}).encode())

@@ -11,12 +11,15 @@ from orbit_net._base.aio.lifecycle import Openable, close_in_turn, entered_twice
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance
 from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
+from orbit_net._cluster.transactions.custody import Inventory
 from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog
 from orbit_net._cluster.transactions.folder_owner import check_owner
 from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.participants import DurableParticipants
+from orbit_net._cluster.transactions.placement.check import PlacementCheck
 from orbit_net._cluster.transactions.service import TransactionService
 from orbit_net._cluster.wal.folders import TRANSACTIONS, check_folder
 from orbit_net.errors import ConfigurationError
@@ -60,10 +63,12 @@ class TransactionNode(Openable):
         interceptors: Client interceptors of the sender.
         security: Node authentication, with its own TLS settings. With a shared secret, also serve ``security.service``.
             With ``pool``, give that pool ``security.tls`` and ``security.prover(node_id)``.
+        strict_placement: Refuse to open, with :class:`ConfigurationError`, if ``resolver`` places a stored state on
+            another node. By default that is logged as an error. See :func:`move_states`.
 
     Example::
 
-        node = TransactionNode(NodeId("n1"), resolver, directory="/var/lib/orbit")
+        node = TransactionNode(NodeId("n1"), resolver, directory="/var/lib/orbit", strict_placement=True)
         node.register("BankAccount", BankAccount())
         async with node, Server([node.service]) as server:
             await server.serve("0.0.0.0:50051", background=[node.wait_stopped])
@@ -87,7 +92,11 @@ class TransactionNode(Openable):
         tls: TlsConfig | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         security: ClusterSecurity | None = None,
+        strict_placement: bool = False,
     ) -> None:
+        instance("strict_placement", strict_placement, bool, optional=False)
+        self._strict_placement = strict_placement
+        self._resolver = resolver
         folder = None if directory is None else Path(directory)
         self._folder = folder if log is None or votes is None else None
         if log is None:
@@ -146,10 +155,15 @@ class TransactionNode(Openable):
             with opening("a transaction node"):
                 if self._folder is not None:
                     await run_to_completion(check_folder, self._folder, TRANSACTIONS)
-                for part in (self.sender, self.participants, self.coordinator):
-                    await part.open()
+                await self.sender.open()
+                await self.participants.open()
+                placement = PlacementCheck(self.node_id, self._resolver, Inventory(self.participants))
+                if self._strict_placement:
+                    await placement.verify()  # before the coordinator resends its decisions to the wrong nodes
+                await self.coordinator.open()
                 if self._folder is not None:
                     await run_to_completion(check_owner, self._folder, self.node_id)
+                placement.start()
         except BaseException:
             await self.aclose()
             raise

@@ -1,0 +1,223 @@
+"""Detects stored states that the resolver places on another node, where they would start from their initial state.
+
+A state is *misplaced* if some form of its key leads to another node, and none leads to this one. All states are checked
+in the background after the node opens, and whenever a static resolver gains a host. Two kinds of correct program have
+such states, and get no error:
+
+- One that fills its resolver after opening the node. So while the resolver does not list this node, a finding counts
+  only after a delay. States without any owner are looked up again, with backoff.
+- One that sends Prepare itself with ``node=``. The message does not show that, so the node looks up each state that a
+  manual transaction creates. If the state does not belong here even then, its type is *pinned*, which is stored. States
+  of a pinned type are exempt, unless the history shows that a coordinator has written them. A log without that file
+  gets it from the states that it has.
+
+The strict check before a node opens makes neither exception.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._base.aio.backend import loop_caller
+from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.log.escape import quoted
+from orbit_net._cluster.directory.static import StaticNodeResolver
+from orbit_net._cluster.transactions.placement.marks import PINNED, read_mark, write_mark
+from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, is_listed, owner_of
+from orbit_net.errors import ClusterError, ConfigurationError, StorageError
+from orbit_net.model import NodeStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from pathlib import Path
+
+    from orbit_net._cluster.transactions.custody import Inventory
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
+    from orbit_net.directory import NodeResolver
+    from orbit_net.model import AddressableReference, NodeId
+
+
+_log: Final = logging.getLogger("orbit_net.transactions")
+
+_FILL_TIME: Final = 10.0
+"""Seconds that a program gets to start its server and list its node. Also the first delay of the backoff."""
+_MAX_QUEUED: Final = 10_000
+"""New states that wait for a slow resolver. Further ones are dropped: any one of them suffices to pin its type."""
+
+
+@dataclass(slots=True)
+class _Findings:
+    """The misplaced states with their owners, and the states without an owner."""
+
+    misplaced: dict[AddressableReference, NodeId] = field(default_factory=dict)
+    unplaced: list[AddressableReference] = field(default_factory=list)
+
+
+class PlacementCheck:
+    """Compares the states of one open node with its resolver."""
+
+    def __init__(self, node_id: NodeId, resolver: NodeResolver, inventory: Inventory) -> None:
+        self._node_id = node_id
+        self._resolver = resolver
+        self._inventory = inventory
+        self._pinned: set[str] | None = None
+        """None while it is unknown, which exempts all types."""
+        self._created: set[AddressableReference] = set()
+        self._has_created = anyio.Event()
+        self._may_have_changed = anyio.Event()
+        self._is_waiting_for_resolver = False
+
+    async def verify(self) -> None:
+        """Raise :class:`ConfigurationError` for misplaced states, or :class:`ClusterError` if the resolver fails."""
+        findings = await self._survey(self._inventory.actors())
+        if findings.misplaced:
+            raise ConfigurationError(self._describe(findings.misplaced))
+
+    def start(self) -> None:
+        """Start the background check, unless an ``OrbitNode`` tracks the states."""
+        if not self._inventory.is_in_custody:
+            self._inventory.start_task(self._run)
+
+    async def _run(self) -> None:
+        unsubscribe = self._subscribe()
+        self._inventory.watch_votes(self._on_vote)
+        try:
+            if (directory := self._inventory.directory) is not None:
+                with suppress(StorageError):  # an unreadable file is rebuilt
+                    stored = read_mark(directory / PINNED, list)  # a few bytes, read once
+                    self._pinned = None if stored is None else set(map(str, stored))
+                self._inventory.start_task(self._record_pins, directory / PINNED)
+            _log.error("%s", self._describe(await self._wait_for_misplaced()))
+        finally:
+            unsubscribe()
+
+    def _subscribe(self) -> Callable[[], None]:
+        """Repeat the check when a static resolver gains a host. Returns a function that unsubscribes."""
+        resolver = self._resolver
+        if not isinstance(resolver, StaticNodeResolver):
+            return lambda: None
+        call_soon = loop_caller()  # nodes on several threads may share the resolver
+        hosts = _hosts(resolver)
+
+        def on_change(node: NodeId, status: NodeStatus) -> None:
+            nonlocal hosts
+            before, hosts = hosts, _hosts(resolver)
+            if hosts - before:
+                with suppress(RuntimeError):  # the event loop has closed
+                    call_soon(self._may_have_changed.set)
+
+        return resolver.subscribe(on_change)
+
+    def _on_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
+        if self._is_waiting_for_resolver:  # a transaction has found this node, so the resolver is probably filled
+            self._is_waiting_for_resolver = False
+            self._may_have_changed.set()
+        if transaction_id.log_id or self._inventory.has_state(actor) or self._inventory.directory is None:
+            return
+        if actor.addressable_type not in (self._pinned or ()) and len(self._created) < _MAX_QUEUED:
+            self._created.add(actor)
+            self._has_created.set()
+
+    async def _wait_for_misplaced(self) -> dict[AddressableReference, NodeId]:
+        """Check the states whenever the result may differ, until some are misplaced."""
+        backoff = _FILL_TIME
+        has_waited = False
+        self._is_waiting_for_resolver = True
+        while True:
+            self._may_have_changed = anyio.Event()
+            is_complete = False
+            with suppress(ClusterError):  # transactions report an outage of the resolver
+                actors = self._inventory.actors()
+                if not actors or has_waited or await self._is_listed():
+                    findings = await self._survey(actors)
+                    if misplaced := self._without_pinned(findings.misplaced):
+                        return misplaced
+                    is_complete = not findings.unplaced
+            if is_complete:
+                self._is_waiting_for_resolver = False
+            with anyio.move_on_after(inf if is_complete else backoff) as wait:
+                await self._may_have_changed.wait()
+            has_waited = wait.cancelled_caught
+            if has_waited:
+                backoff *= 2
+
+    async def _is_listed(self) -> bool:
+        if isinstance(self._resolver, StaticNodeResolver):  # an entry without actor types may be a placeholder
+            return any(node == self._node_id for node, _ in _hosts(self._resolver))
+        return await is_listed(self._resolver, self._node_id)
+
+    def _without_pinned(self, misplaced: dict[AddressableReference, NodeId]) -> dict[AddressableReference, NodeId]:
+        for actor in self._inventory.possibly_manual(misplaced):
+            if self._pinned is None or actor.addressable_type in self._pinned or actor in self._created:
+                del misplaced[actor]
+        return misplaced
+
+    async def _record_pins(self, path: Path) -> None:
+        """Look up the states that manual transactions create, and store the types that the resolver did not place."""
+        if self._pinned is None:
+            self._created.update(self._inventory.possibly_manual(self._inventory.actors()))
+        while True:
+            while not self._created:
+                self._has_created = anyio.Event()
+                await self._has_created.wait()
+            actors = list(self._created)
+            try:
+                findings = await self._survey(actors)
+                pinned = {actor.addressable_type for actor in (*findings.misplaced, *findings.unplaced)}
+                pinned.update(self._pinned or ())
+                if pinned != self._pinned:
+                    await run_to_completion(write_mark, path, sorted(pinned))
+            except (ClusterError, StorageError):  # transactions report a failure of the resolver or the disk
+                await anyio.sleep(_FILL_TIME)
+            else:
+                self._pinned = pinned
+                self._created.difference_update(actors)
+
+    async def _survey(self, actors: Iterable[AddressableReference]) -> _Findings:
+        findings = _Findings()
+        for number, actor in enumerate(actors, 1):
+            owner = await self._owner(actor)
+            if owner is None:
+                findings.unplaced.append(actor)
+            elif owner != self._node_id:
+                findings.misplaced[actor] = owner
+            if number % LOOKUPS_PER_TURN == 0:
+                await anyio.lowlevel.checkpoint()
+        return findings
+
+    async def _owner(self, actor: AddressableReference) -> NodeId | None:
+        """Return this node if any form of the actor's key leads here, and otherwise the first other node, if any."""
+        resolver: Any = self._resolver
+        other = None
+        for form in forms(actor):
+            owner = None
+            if hasattr(resolver, "claim"):  # a lookup in a directory with leases would place the actor
+                with suppress(Exception):
+                    owner = resolver.cached_owner(form)
+            else:
+                owner = await owner_of(resolver, form)
+            if owner == self._node_id:
+                return self._node_id
+            other = other or owner
+        return other
+
+    def _describe(self, misplaced: dict[AddressableReference, NodeId]) -> str:
+        actor, owner = next(iter(misplaced.items()))
+        return (
+            f"{self._node_id} stores {len(misplaced)} states that its resolver places on other nodes, such as "
+            f"{quoted(str(actor))} on {owner}, where they would restart from their initial state. Stop all nodes. Then "
+            "restore the previous list of nodes, or move the states with orbit_net.transactions.move_states()"
+        )
+
+
+def _hosts(resolver: StaticNodeResolver) -> set[tuple[NodeId, str]]:
+    """Return each active node with each actor type that it hosts."""
+    active = [info for info in resolver.nodes if info.status is NodeStatus.ACTIVE]
+    return {(info.id, kind) for info in active for kind in info.capabilities.addressable_types}
