@@ -51,7 +51,7 @@ async def main() -> None:
             storage = DurableStorage(f"{folder}/{node.key}")
             raft = orbit.RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
             rafts[node] = await stack.enter_async_context(raft)
-            bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
+            bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver, strict_placement=True))
             bank.register("Account", Account())
             streams, health = orbit.OrbitConnectionService(node, echo, strict_drain=True), orbit.OrbitHealthService()
             server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
