@@ -36,7 +36,7 @@ def load_tests(path):
 def mutate(monkeypatch, owner, name, old, new):
     """Replace a function, or a property, by itself with a bug."""
     original = getattr(owner, name)
-    original = getattr(original, "fget", original)
+    original = inspect.unwrap(getattr(original, "fget", original))  # a decorator's wrapper has other globals
     source = textwrap.dedent(inspect.getsource(original))
     assert source.count(old) == 1, f"{old!r} is not in {name} once: the mutant is out of date"
     namespace = {}
