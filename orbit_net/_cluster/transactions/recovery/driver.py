@@ -24,6 +24,7 @@ from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.transactions.authorization import state_for_participant
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
+    Acknowledge,
     Commit,
     QueryStatus,
     StateKind,
@@ -31,6 +32,7 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     VoteKind,
 )
+from orbit_net._cluster.transactions.lookups import AfterLookup
 from orbit_net._cluster.transactions.participants import DurableParticipant
 from orbit_net._cluster.transactions.recovery.branches import MAX_BRANCHES, Branch, Branches, decision_of
 from orbit_net._cluster.transactions.transaction_id import NAME_PREFIX, TransactionId, name_of, reference_of
@@ -42,7 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 
     from orbit_net._cluster.transactions.behaviour import TransactionParticipant
-    from orbit_net._cluster.transactions.core.messages import Prepare, TransactionState
+    from orbit_net._cluster.transactions.core.messages import Prepare, TransactionMessage, TransactionState
     from orbit_net._cluster.transactions.recovery.branches import Decision, Name
     from orbit_net._cluster.transactions.service import TransactionService
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
@@ -54,7 +56,7 @@ _TICK: Final = 0.5
 """Seconds between checks for due branches. Polling spares each transaction a timer."""
 _SCAN_INTERVAL: Final = 5.0
 """Seconds between scans of the program's database: one cheap query, and a short time for a forgotten row lock."""
-_QUERY_TIMEOUT: Final = 5.0
+_QUERY_TIMEOUT: Final = AfterLookup(5.0)
 """Seconds for a status query, as for the built-in participants."""
 _CALL_TIMEOUT: Final = 30.0
 """Seconds for a method of the program: the default ``request_timeout``."""
@@ -250,8 +252,11 @@ class Recovery:
     def _start_watching(self) -> None:
         if not self._branches.unfinished or (self._watcher is not None and self._watcher.running):
             return
-        for owner in self._owners or [getattr(self._sender, "_tasks", None)]:
-            if isinstance(owner, TaskOwner) and owner.running:
+        owners = self._owners
+        if not owners and isinstance(of_sender := getattr(self._sender, "_tasks", None), TaskOwner):
+            owners = [of_sender]
+        for owner in owners:
+            if owner.running:
                 with suppress(ConfigurationError, RuntimeError):  # it belongs to another event loop
                     start_shared(owner, self._watch, owner)
                     self._watcher = owner
@@ -317,7 +322,7 @@ class Recovery:
     async def _has_finished(self, branch: Branch) -> bool:
         """Return whether a participant has learned the outcome by itself."""
         try:
-            with anyio.fail_after(_QUERY_TIMEOUT):
+            with anyio.fail_after(_CALL_TIMEOUT):
                 state = await self._participant(branch).get_transaction_state(branch.id)
             has_outcome = state is not None and state.kind in (StateKind.COMMITTED, StateKind.ABORTED)
         except BaseException as error:  # noqa: BLE001 - user code, and the method is optional
@@ -327,29 +332,35 @@ class Recovery:
 
     async def _query(self, identity: TransactionId) -> TransactionState | None:
         """Return the coordinator's response, or None. Orbit-RS responds in a separate message, if at all."""
-        node, service = identity.coordinator, self._service
+        reply = await self._send(QueryStatus(identity))
+        return reply.state if isinstance(reply, StatusResponse) else None
+
+    async def _send(self, message: QueryStatus | Acknowledge) -> TransactionMessage | None:
+        """Send a message to its coordinator, and return the reply. A failure pauses the queries to that node."""
+        identity = message.transaction_id
+        node, sender = identity.coordinator, self._sender
+        local = self._service.coordinator if node == self._service.node_id else None
         try:
             with anyio.fail_after(_CALL_TIMEOUT):  # a program's own sender may ignore the timeout
-                if node == service.node_id and service.coordinator is not None:
-                    return await state_for_participant(service.coordinator, self._sender, identity)
-                if self._sender is None:
-                    return None
-                query = QueryStatus(identity)
-                reply = await self._sender.send_message(coordinator_of(node), query, node=node, timeout=_QUERY_TIMEOUT)
+                if local is not None:
+                    if isinstance(message, QueryStatus):
+                        return StatusResponse(identity, await state_for_participant(local, sender, identity))
+                    await local.receive(message, node)
+                elif sender is not None:
+                    return await sender.send_message(coordinator_of(node), message, node=node, timeout=_QUERY_TIMEOUT)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
             reraise_for_caller(error)
             now = anyio.current_time()
             self._paused_until[node] = now + _PAUSE
             if isinstance(error, (OrbitError, OSError)):
-                _log.debug("failed to send %s to %s: %r", "QueryStatus", node, error)
+                _log.debug("failed to send %s to %s: %r", type(message).__name__, node, error)
             else:
                 level = self._logged.level("sender", now, logging.ERROR)
                 _log.log(level, "transaction sender %r failed", self._sender, exc_info=True)
-            return None
-        return reply.state if isinstance(reply, StatusResponse) else None
+        return None
 
     async def _execute(self, branch: Branch, decision: Decision) -> None:
-        """Execute a decision for which no request waits. The coordinator resends a commit to get it acknowledged."""
+        """Execute a decision for which no request waits. A failure is logged."""
         try:
             with anyio.fail_after(_CALL_TIMEOUT):
                 await self.decide(self._participant(branch), branch.name, decision)
@@ -358,6 +369,9 @@ class Recovery:
             level = self._logged.level("decision", anyio.current_time(), logging.ERROR)
             actor = reference_of(*branch.name)
             _log.log(level, "participant %s failed to process %s", actor, type(decision).__name__, exc_info=True)
+        else:
+            if isinstance(decision, Commit) and branch.id.log_id:  # the coordinator retains it until then
+                await self._send(Acknowledge(branch.id, reference_of(*branch.name)))
 
     async def _execute_shielded(self, branch: Branch, decision: Decision) -> None:
         with anyio.move_on_after(_SHIELDED_TIMEOUT, shield=True):

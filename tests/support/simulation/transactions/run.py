@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from support.simulation.runs import annotate_failure, command, run_seeds
 from support.simulation.transactions.bank import Bank
+from support.simulation.transactions.own_participants import simulate_own
 
 __all__ = ["main", "run", "simulate"]
 
@@ -16,6 +17,11 @@ def simulate(seed, transactions=TRANSACTIONS):
     with Bank(seed) as bank, annotate_failure(bank.world, f"replay: make sim-tx SEED={seed} RUNS=1"):
         bank.run(transactions)
         return bank
+
+
+def _simulate_both(seed):
+    simulate_own(seed)
+    return simulate(seed)
 
 
 def _count(bank):
@@ -33,7 +39,7 @@ def run(seed, runs, say=print):
         "{begun:,} clients, {committed:,} commits, {snapshots:,} snapshots, {lives:,} node starts; money conserved, "
         "all agreed, nothing forgotten or in doubt"
     )
-    return run_seeds(simulate, _count, summary, seed, runs, say)
+    return run_seeds(_simulate_both, _count, summary, seed, runs, say)
 
 
 def main(arguments=None):

@@ -1,0 +1,306 @@
+"""A participant that a program implements itself learns the outcome of each transaction that it has prepared."""
+
+import logging
+from contextlib import asynccontextmanager, suppress
+
+import anyio
+import pytest
+
+from orbit_net._cluster.transactions.core.coordinator import PRESUMED_ABORTED
+from orbit_net._cluster.transactions.recovery import branches
+from orbit_net.errors import ConfigurationError, DecodeError, NetworkError, TransactionAborted, TransactionRefused
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.transactions import TransactionMessageRequest
+from orbit_net.server import Server
+from orbit_net.transactions import (
+    Abort,
+    Commit,
+    GrpcTransactionMessageSender,
+    ParticipantRegistry,
+    Prepare,
+    QueryStatus,
+    StateKind,
+    StatusResponse,
+    TransactionId,
+    TransactionMessageConverter,
+    TransactionService,
+    TransactionState,
+    TransactionVote,
+    VoteKind,
+)
+from support.by_hand import APP, LEDGER, actor, prepare_of, run_transaction, running
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+OWN = NodeId("own")
+SLOW = actor("own", "slow")
+ID = TransactionId("00112233-4455-4677-8899-aabbccddeeff", APP, 1_700_000_000_000, 7, 9)
+COMMITTING = TransactionState(StateKind.COMMITTING)
+LOST = TransactionState(StateKind.UNKNOWN, "the log is lost")
+
+
+class Table:
+    """Has no memory of finished transactions, like PREPARE TRANSACTION. ``errors`` are raised by the next calls."""
+
+    def __init__(self, *held, delay=0):
+        self.held = set(held)
+        self.commits = 0
+        self.delay = delay
+        self.errors = []
+        self.state = None
+
+    def _connect(self):
+        if self.errors:
+            raise self.errors.pop()
+
+    async def prepare(self, transaction_id, operations, timeout):
+        with anyio.CancelScope(shield=True):  # like a statement in a thread
+            await anyio.sleep(self.delay)
+        self.held.add(transaction_id)
+        return TransactionVote.yes()
+
+    async def commit(self, transaction_id):
+        self._connect()
+        self.commits += transaction_id in self.held
+        self.held.discard(transaction_id)
+
+    async def abort(self, transaction_id, reason):
+        self._connect()
+        self.held.discard(transaction_id)
+
+    async def get_transaction_state(self, transaction_id):
+        return self.state
+
+    async def prepared(self):
+        self._connect()
+        return ["another program's", ID.to_name(SLOW), *(each.to_name(LEDGER) for each in self.held)]
+
+
+class Sender:
+    """A program's own sender, whose coordinator reports ``state``, or is unreachable without one."""
+
+    def __init__(self, state=None):
+        self.state = state
+        self.sent = []
+
+    async def send_message(self, target, message, *, node=None, timeout=None):
+        self.sent.append(message)
+        if self.state is None:
+            raise NetworkError("down")
+        return StatusResponse(message.transaction_id, self.state) if isinstance(message, QueryStatus) else None
+
+
+@asynccontextmanager
+async def serving(table, sender):
+    registry = ParticipantRegistry()
+    registry.add(LEDGER, table)
+    service = TransactionService(OWN, registry, sender=sender)
+    async with Server([service]):
+        yield service
+
+
+@asynccontextmanager
+async def listening(world, sender):
+    async with Server([TransactionService(OWN, world.registry, sender=sender)]) as server:
+        world.network.serve("own:1", server.serve_stream)
+        yield
+
+
+async def send(service, message):
+    part = TransactionMessageConverter.to_proto(message)
+    request = TransactionMessageRequest(str(APP), "own", "ledger", part, inline_reply=True)
+    reply = (await service.send_transaction_message(request)).reply
+    return None if reply is None else TransactionMessageConverter.from_proto(reply)
+
+
+def warnings_in(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+@pytest.mark.parametrize("earlier", [0, 20], ids=["unary", "stream"])
+async def test_participant_is_released_soon_after_its_coordinator_has_crashed(earlier, monkeypatch):
+    table = Table()
+
+    async def transact():
+        with suppress(Exception):
+            await run_transaction(world.nodes["app"], {LEDGER: 1, SLOW: 1}, timeout=300)
+
+    async def send_nothing(messages):
+        pass
+
+    async with running("app") as world, world.pool() as pool:
+        world.registry.add(LEDGER, table)
+        world.registry.add(SLOW, Table(delay=5))
+        async with GrpcTransactionMessageSender(OWN, world.resolver, pool=pool) as sender, listening(world, sender):
+            for _ in range(earlier):
+                await run_transaction(world.nodes["app"], {LEDGER: 1})
+            world.tasks.start_soon(transact)
+            await anyio.sleep(1)
+            monkeypatch.setattr(world.nodes["app"].coordinator._dispatcher, "send_finally", send_nothing)
+            await world.restart("app", downtime=2)
+            assert table.held
+            await anyio.sleep(20)
+            assert (table.held, table.commits) == (set(), earlier)
+
+
+async def test_slow_transaction_without_faults_causes_no_query_and_no_warning(caplog):
+    table, sender = Table(), Sender()
+    async with running("app") as world, listening(world, sender):
+        world.registry.add(LEDGER, table)
+        world.registry.add(SLOW, Table(delay=25))
+        for _ in range(4):
+            await run_transaction(world.nodes["app"], {LEDGER: 1, SLOW: 1})
+        await anyio.sleep(60)
+    assert (table.commits, sender.sent, warnings_in(caplog)) == (4, [], [])
+
+
+@pytest.mark.parametrize("failures", [0, 2])
+async def test_abort_that_overtakes_prepare_is_repeated_after_it_without_a_sender(failures):
+    table = Table(delay=10)
+    async with running("app", "own") as world:
+        world.registry.add(LEDGER, table)
+        with anyio.fail_after(4), pytest.raises(TransactionAborted):
+            await run_transaction(world.nodes["app"], {LEDGER: 1}, timeout=3)
+        table.errors = [ConnectionError()] * failures
+        await anyio.sleep(7.1 + 3 * failures)
+        assert (table.held, table.errors) == (set(), [])
+
+
+async def test_work_that_outlives_a_cancelled_prepare_is_aborted():
+    table = Table()
+    table.prepare = lambda *arguments: anyio.sleep_forever()
+    async with serving(table, None) as service:
+        with anyio.move_on_after(1):
+            await send(service, Prepare(ID, ()))
+        await send(service, Abort(ID))
+        await anyio.sleep(60)
+        table.held.add(ID)  # as by the thread of asyncio.to_thread()
+        await anyio.sleep(11)
+        assert (table.held, service.in_doubt_transactions) == (set(), [])
+
+
+@pytest.mark.parametrize(
+    ("earlier", "vote"), [([Abort(ID)], VoteKind.NO), ([Prepare(ID, ()), Commit(ID)], VoteKind.YES)]
+)
+async def test_prepare_after_the_decision_prepares_nothing(earlier, vote):
+    table = Table()
+    async with serving(table, None) as service:
+        for message in earlier:
+            await send(service, message)
+        assert (await send(service, Prepare(ID, ()))).vote.kind is vote
+        assert not table.held
+
+
+@pytest.mark.parametrize("decision", [Commit, Abort])
+async def test_failed_decision_is_retryable_unless_it_is_refused(decision):
+    table, prepare = Table(), prepare_of({LEDGER: 1})
+    message = decision(prepare.transaction_id)
+    async with running("app", "own") as world:
+        world.registry.add(LEDGER, table)
+        sender = world.nodes["app"].sender
+        await sender.send_message(LEDGER, prepare)
+        for error, retryable in ((ConnectionError(), True), (TransactionRefused("never"), False)):
+            table.errors = [error, error]
+            failed = (await sender.broadcast_message([LEDGER, SLOW], message)).failed
+            assert (failed[LEDGER].retryable, failed[SLOW].retryable) == (retryable, False)
+            with pytest.raises(TransactionRefused) as raised:
+                await sender.send_message(LEDGER, message)
+            assert raised.value.retryable is retryable
+        await sender.send_message(LEDGER, message)
+        assert (table.held, table.commits) == (set(), decision is Commit)
+
+
+@pytest.mark.parametrize("commit", [True, False])
+@pytest.mark.parametrize("case", ["manual", "lost log", "unreachable", "no sender"])
+async def test_unknown_outcome_is_listed_and_warned_of_until_it_is_resolved(case, commit, caplog):
+    table = Table()
+    identity = TransactionId.new(APP) if case == "manual" else ID
+    senders = {"manual": Sender(PRESUMED_ABORTED), "lost log": Sender(LOST), "unreachable": Sender()}
+    async with serving(table, senders.get(case)) as service:
+        await send(service, Prepare(identity, ()))
+        await anyio.sleep(80)
+        assert service.in_doubt_transactions == list(table.held) == [identity]
+        [warning] = warnings_in(caplog)
+        assert str(identity) in warning
+        assert "TransactionService.resolve()" in warning
+        await service.resolve(identity, commit=commit)
+        assert (service.in_doubt_transactions, table.held, table.commits) == ([], set(), commit)
+
+
+async def test_resolve_does_not_overrule_a_coordinator():
+    table, sender = Table(), Sender()
+    async with serving(table, sender) as service:
+        await send(service, Prepare(ID, ()))
+        for state, commits in ((TransactionState(StateKind.PREPARING), 0), (COMMITTING, 1)):
+            sender.state = state
+            with pytest.raises(TransactionRefused, match="was not forced"):
+                await service.resolve(ID, commit=False)
+            assert table.commits == commits
+
+
+async def test_participant_that_has_learned_the_outcome_itself_causes_no_query():
+    table, sender = Table(), Sender(PRESUMED_ABORTED)
+    async with serving(table, sender) as service:
+        await send(service, Prepare(ID, ()))
+        table.state = TransactionState(StateKind.COMMITTED)
+        await anyio.sleep(60)
+        assert (sender.sent, service.in_doubt_transactions) == ([], [])
+
+
+@pytest.mark.parametrize("state", [COMMITTING, PRESUMED_ABORTED])
+async def test_recovery_waits_for_a_database_that_is_down_and_ignores_foreign_names(state, caplog):
+    table, sender = Table(ID), Sender(state)
+    table.errors = [ConnectionError()] * 3
+    async with serving(table, sender) as service, service.recovering(table.prepared):
+        await anyio.sleep(60)
+    assert (table.held, table.commits) == (set(), state.kind.commits)
+    assert [type(each).__name__ for each in sender.sent] == ["QueryStatus"] + ["Acknowledge"] * table.commits
+    assert warnings_in(caplog) == ["failed to list the prepared transactions of default:own; retrying"]
+
+
+async def test_transaction_that_is_finished_in_the_database_is_no_longer_listed():
+    table = Table(ID)
+    async with serving(table, Sender(LOST)) as service, service.recovering(table.prepared):
+        assert service.in_doubt_transactions == [ID]
+        table.held.clear()
+        await anyio.sleep(6)
+        assert service.in_doubt_transactions == []
+
+
+async def test_recovery_without_a_sender_is_rejected():
+    with pytest.raises(ConfigurationError, match="a sender"):
+        async with TransactionService(OWN).recovering(Table().prepared):
+            pass
+
+
+async def test_memory_queries_and_warnings_are_bounded_in_an_outage(monkeypatch, caplog):
+    monkeypatch.setattr(branches, "MAX_BRANCHES", 200)
+    table, sender = Table(), Sender()
+    async with serving(table, sender) as service, service.recovering(table.prepared):
+        for number in range(300):
+            await send(service, Prepare(TransactionId.generate(APP, log_id=7, number=number), (), 1))
+        await anyio.sleep(50)
+        assert len(service.in_doubt_transactions) == 200
+        assert len(sender.sent) <= 100
+        assert len(warnings_in(caplog)) == 2
+        sender.state = PRESUMED_ABORTED
+        await anyio.sleep(30)
+        assert not table.held
+
+
+async def test_name_of_format_1_is_written_and_read():
+    name = "orbit1/ABEiM0RVRneImaq7zN3u_wAAAYvP5WgAAAAAAAAAAAcAAAAAAAAACQ/default/app/own/o=27h=2F=3D=25=C3=A9"
+    participant = actor("own", "o'h/=%é")
+    assert ID.to_name(participant) == name
+    identity, found = TransactionId.from_name(name)
+    assert (identity, identity.log_id, identity.number, found) == (ID, 7, 9, participant)
+    for invalid in ("", name[7:], name[:-1], name + "/x", name.replace("ABE", "é")):
+        with pytest.raises(DecodeError):
+            TransactionId.from_name(invalid)
+
+
+async def test_name_above_the_limit_of_postgresql_is_rejected():
+    room = 134 - len("default" + "app" + "own")
+    assert len(ID.to_name(actor("own", "k" * room))) == 199
+    with pytest.raises(ConfigurationError, match="shorten"):
+        ID.to_name(actor("own", "k" * (room + 1)))
