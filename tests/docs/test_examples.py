@@ -98,6 +98,7 @@ def test_every_example_program_is_listed_in_the_docs():
     programs = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*.py") if "generated" not in path.parts}
     programs -= {"profiles/service.py", "profiles/client.py"}  # test_monitoring.py runs them
     programs -= {"wallet/wallet.py", "wallet/test_wallet.py"}
+    programs -= {"orders/accounts.py", "orders/quantities.py"}  # orders/shop.py imports them
     others = {"transports.py", "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
     assert programs == {*EXAMPLES, *others}
 
