@@ -43,11 +43,14 @@ _PIECE: Final = 64
 
 _DECISIONS_LOST: Final = (
     "Do not restore an older copy, which could reverse commit decisions: move the directory away and start with a new "
-    "one. Participants that are in doubt will log a warning; finish their transactions with 'orbit-net tx resolve'"
+    "one. Participants that are in doubt will log a warning; finish their transactions with participants.resolve(), "
+    "or on an OrbitNode with 'orbit-net tx resolve'"
 )
 _VOTES_LOST: Final = (
     "Only this directory has the states of its actors, and an older copy lacks what was committed since. Move the "
-    "directory away: a node then rejects its shards until 'orbit-net members accept-loss' or a restore of the cluster"
+    "directory away: an OrbitNode then rejects its shards until 'orbit-net members accept-loss' or a restore of the "
+    "cluster. A TransactionNode alone would start from the initial states: restore the directories of all nodes from "
+    "one backup, or reconcile its actors by hand"
 )
 
 

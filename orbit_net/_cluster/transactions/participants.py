@@ -30,6 +30,7 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
+from orbit_net._cluster.transactions.core.operations import converted_key
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.deletions import DeletionReview
@@ -221,6 +222,7 @@ class DurableParticipants(Openable):
         self._behaviours: dict[str, Behaviour] = {}
         self._core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed)
         self._core._on_deletion = DeletionReview()  # noqa: SLF001 - not public
+        self._core._on_state = partial(_warn_of_converted_key, set())  # noqa: SLF001 - not public
         self._sender = sender
         self._log = MemoryVoteLog() if log is None else log
         self._admission: Admission | None = None
@@ -491,7 +493,9 @@ class DurableParticipants(Openable):
         reply = None
         if self._sender is not None:
             reply = await self._ask(self._sender, transaction_id.coordinator, QueryStatus(transaction_id))
-        if isinstance(reply, StatusResponse) and reply.state.kind is not StateKind.UNKNOWN:
+        # Up to 0.8.0, a coordinator reports a refused commit as FAILED, and never sends it again.
+        inconclusive = (StateKind.UNKNOWN, StateKind.FAILED) if commit else (StateKind.UNKNOWN,)
+        if isinstance(reply, StatusResponse) and reply.state.kind not in inconclusive:
             self._on_status(reply)
             raise TransactionRefused(
                 f"the outcome of {transaction_id} was not forced, because its coordinator responded and reports: "
@@ -569,7 +573,8 @@ class DurableParticipants(Openable):
         self._warned = {identity, *self._warned.intersection(self._core.doubtful)}
         _log.warning(
             "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the outcome on the other "
-            "participants with 'orbit-net tx outcome', and finish it here with 'orbit-net tx resolve'",
+            "participants with participants.status(), and finish it here with participants.resolve(). On an "
+            "OrbitNode, use 'orbit-net tx outcome' and 'orbit-net tx resolve'",
             identity,
             self.node_id,
             "does not respond" if state is None else f"reports {state}",
@@ -651,6 +656,18 @@ def _check_done(message: TransactionMessage) -> None:
     assert isinstance(message, Acknowledge)
     if not message.success:
         raise TransactionRefused(message.error or "no reason given")
+
+
+def _warn_of_converted_key(warned: set[str], actor: AddressableReference, state: Any, text: str) -> None:
+    """Warn once per actor type. A no vote would break the programs that only write such keys."""
+    if actor.addressable_type not in warned and (key := converted_key(state, text)) is not None:
+        warned.add(actor.addressable_type)
+        _log.warning(
+            "a state of the actor type %r has the key %s, which JSON stores as a string. The next apply() will not "
+            "find that key, and may overwrite its value: use strings as keys",
+            actor.addressable_type,
+            key,
+        )
 
 
 def _behaviour_failed(actor: AddressableReference, error: BaseException) -> None:

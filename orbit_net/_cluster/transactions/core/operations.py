@@ -12,6 +12,7 @@ happened to the state that was passed in:
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.contracts import completed, is_written
@@ -28,6 +29,23 @@ if TYPE_CHECKING:
 
 _MAX_COMPARED: Final = 1_000_000
 """Characters of states that one transaction notes for an actor: about 10 ms. Later operations are not checked."""
+_CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
+"""What JSON makes of a key that is not a string. A state without such text needs no search."""
+
+
+def converted_key(state: Any, text: str) -> str | None:
+    """Return the ``repr`` of a key in ``state`` that has become a string in its JSON ``text``, or None."""
+    pending = [state] if _CONVERTED_KEY.search(text) else []
+    while pending:
+        value = pending.pop()
+        if isinstance(value, dict):
+            for key in value:
+                if not isinstance(key, str):
+                    return repr(key)
+            pending.extend(value.values())
+        elif isinstance(value, (list, tuple)):
+            pending.extend(value)
+    return None
 
 
 def state_after(

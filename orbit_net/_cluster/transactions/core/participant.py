@@ -158,6 +158,8 @@ class ParticipantCore:
         self.behaviours = behaviours
         self._failed = failed or _only_exceptions
         self._on_deletion: OnDeletion | None = None
+        self._on_state: Callable[[AddressableReference, Any, str], None] | None = None
+        """Gets each new state that a behaviour returns, and its JSON."""
         self._states: dict[AddressableReference, str] = {}
         self._votes: dict[Name, str | None] = {}
         self._digests: BoundedDict[Name, Counter[int]] = BoundedDict(_DIGESTS)
@@ -200,7 +202,11 @@ class ParticipantCore:
         text = self._states.get(actor)
         if text is not None:
             return text
-        return json_of("the state", completed("initial()", self._behaviour(actor).initial(actor)))
+        state = completed("initial()", self._behaviour(actor).initial(actor))
+        text = json_of("the state", state)
+        if self._on_state is not None:
+            self._on_state(actor, state, text)
+        return text
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
         """Return whether a transaction is unknown, prepared, committed, aborted or too old to tell at one actor."""
@@ -254,7 +260,8 @@ class ParticipantCore:
         """
         actor = as_text(actor)
         name = (actor, transaction_id)
-        move = _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]
+        standing = self.standing(actor, transaction_id)
+        move = _MOVES[standing, _Order.PREPARE]
         if not transaction_id.log_id and move is not _Move.SAY_NO and self._is_another_prepare(name, operations):
             reason = f"{actor} has had a Prepare of {transaction_id} with other operations: send them all in one"
             return Effects(after=(_vote(name, TransactionVote.no(reason)),))
@@ -264,7 +271,9 @@ class ParticipantCore:
             case _Move.SAY_YES:
                 return Effects(after=(self._yes(name, operations),))
             case _:
-                return Effects(after=(_vote(name, TransactionVote.no(self._history.reason(name))),))
+                # Another attempt gets a new number, which is above the horizon.
+                vote = TransactionVote.no(self._history.reason(name), retryable=standing is ParticipantState.PAST)
+                return Effects(after=(_vote(name, vote),))
 
     def _is_another_prepare(self, name: Name, operations: Sequence[TransactionOperation]) -> bool:
         """Return whether a Prepare has an operation that the first one lacked. A yes would drop that."""
@@ -379,7 +388,8 @@ class ParticipantCore:
             changes = [operation for operation in operations if not is_read(operation)]
             if not changes:
                 return None
-            return json_of("the state", state_after(behaviour, text, changes, self._on_deletion))
+            state = state_after(behaviour, text, changes, self._on_deletion)
+            text = json_of("the state", state)
         except TransactionRefused:
             raise
         except BaseException as error:
@@ -387,6 +397,9 @@ class ParticipantCore:
             # Other exception messages may contain private data, so they stay in the local log.
             reason = f": {error}" if isinstance(error, InvocationFailed) else "; the cause is in the log of its node"
             raise TransactionRefused(f"{actor} failed{reason}") from error
+        if self._on_state is not None:
+            self._on_state(actor, state, text)
+        return text
 
     def _behaviour(self, actor: AddressableReference) -> Behaviour:
         behaviour = self.behaviours.get(actor.addressable_type)
