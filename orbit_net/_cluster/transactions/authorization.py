@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections import Counter
 from functools import partial
@@ -11,6 +12,7 @@ import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_authorized, not_a_member
 from orbit_net._cluster.model.convert import required
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
 
 Value = TypeVar("Value")
 
+_log = logging.getLogger("orbit_net.transactions")
 
 _TIMEOUT: Final = AfterLookup(5.0)
 """Seconds to wait for a coordinator's response to a status query."""
@@ -86,6 +89,8 @@ async def state_for_participant(
     state = await coordinator.get_transaction_state(identity)
     if state is NOT_COORDINATED:
         return manual_state(sender, identity) or state
+    if state.kind is StateKind.FAILED and identity.log_id:  # without a log, a program's coordinator may mean anything
+        return TransactionState(StateKind.COMMITTING, state.details)  # a refusal does not change the decision
     # A commit is only discarded once all participants have acknowledged it, and then none of them queries.
     return PRESUMED_ABORTED if state is FORGOTTEN else state
 
@@ -193,6 +198,37 @@ class CoordinatorVerifier:
 
     def __repr__(self) -> str:
         return f"<CoordinatorVerifier of {self._node_id}, {self._asking.total()} queries>"
+
+
+class SharedIdDetector:
+    """Warns if several processes coordinate under one node ID, where no :class:`CoordinatorVerifier` rejects that.
+
+    Each has its own decision log. A restart may bring a new log too, but then the former one does not return.
+    """
+
+    def __init__(self) -> None:
+        self._latest: BoundedDict[NodeId, int] = BoundedDict(_CACHE_SIZE)
+        self._former: BoundedDict[int, NodeId] = BoundedDict(_CACHE_SIZE)
+        self._warnings = KeyedLogRateLimiter()
+
+    def observe(self, identity: TransactionId) -> None:
+        """Record the log of a transaction that is being prepared."""
+        node, log_id = identity.coordinator, identity.log_id
+        latest = self._latest.get(node)
+        if latest == log_id or not log_id:
+            return
+        self._latest[node] = log_id
+        if latest is not None:
+            self._former[latest] = node
+        if self._former.get(log_id) == node and self._warnings.count(node, anyio.current_time()):
+            _log.warning(
+                "the transactions of %s alternate between decision logs. If several processes coordinate under this "
+                "ID, a crash of one leaves its participants locked: give each its own node ID, address and directory",
+                node,
+            )
+
+    def __repr__(self) -> str:
+        return f"<SharedIdDetector of {len(self._latest)} coordinators>"
 
 
 _CONCURRENT_LOOKUPS: Final = 256
@@ -338,6 +374,7 @@ class TransactionGate:
         self._lookup = None if resolver is None else TimedLookup(resolver)
         # Authenticated coordinators need no verification, and without a directory none is possible.
         self._provenance = None if security is not None or resolver is None else CoordinatorVerifier(node_id, sender)
+        self._shared_ids = SharedIdDetector()
 
     @property
     def refused(self) -> int:
@@ -414,6 +451,8 @@ class TransactionGate:
         if reason is not None:
             raise self._members.refusal(caller.peer, reason)
         if caller.listed:
+            if self._provenance is None and type(message) is Prepare:
+                self._shared_ids.observe(message.transaction_id)
             return message
         if isinstance(message, QueryStatus):
             # A query changes nothing, and denying it could leave an actor locked.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
@@ -47,6 +47,7 @@ from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
 from orbit_net._cluster.transactions.transaction_id import TransactionId, is_marked, marked_uuid
+from orbit_net._cluster.transactions.transport import BroadcastResult
 from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
@@ -68,10 +69,15 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.records import DecisionRecord
     from orbit_net._cluster.transactions.core.transaction import Transaction
     from orbit_net._cluster.transactions.log import DecisionLog
-    from orbit_net._cluster.transactions.transport import BroadcastResult, TransactionMessageSender
+    from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
 _log = logging.getLogger("orbit_net.transactions")
+
+_REFUSED_REMEDY: Final = (
+    "If a participant's node has started without its data, restart it with that data, and it commits. Otherwise "
+    "reconcile the data by hand. Then call coordinator.forget() for what remains in coordinator.refused_commits"
+)
 
 
 class OutcomeWaiter:
@@ -108,7 +114,7 @@ class OutcomeWaiter:
         state = self.state
         if state is None:
             raise self.error or TransactionInDoubt(f"the outcome of {self.identity} is unknown")
-        # A heuristic failure: some participants committed and one never will. It is neither success nor retryable.
+        # A heuristic failure: some participants committed and one refused. It is neither success nor retryable.
         if state.kind is StateKind.FAILED:
             raise TransactionError(
                 f"the transaction {self.identity} was not committed on every participant: it is {state}"
@@ -315,6 +321,7 @@ class TransactionCoordinator(Openable):
         )
         self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
         self._core._describe = self._dispatcher.describe  # noqa: SLF001 - not public
+        self._core._count_early_votes = self._count_early_votes  # noqa: SLF001 - not public
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
         self._random = random
@@ -345,6 +352,10 @@ class TransactionCoordinator(Openable):
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
+        if refused := self.refused_commits:
+            _log.warning(
+                "%s keeps %d commits that participants refused. %s", self.node_id, len(refused), _REFUSED_REMEDY
+            )
         if observed.transactions is not None:
             for identity in self._core.transactions:
                 self._emit("recover", identity)
@@ -395,6 +406,32 @@ class TransactionCoordinator(Openable):
     def unfinished(self) -> tuple[Transaction, ...]:
         """The unfinished transactions, oldest first. They are live objects and must not be modified."""
         return tuple(self._core.transactions.values())
+
+    @property
+    def refused_commits(self) -> list[TransactionId]:
+        """The IDs of the transactions that were decided to commit, but which a participant refused, oldest first.
+
+        Their state is FAILED, with the reasons. A participant that finds its vote again still commits.
+        """
+        return list(self._core._refused)  # noqa: SLF001 - not public
+
+    @checkpoint_failures
+    async def forget(self, transaction_id: TransactionId) -> None:
+        """Durably remove a transaction from :attr:`refused_commits`. From then on it counts as committed.
+
+        Call this only when each participant has committed, or has lost its vote for good. One that came back with its
+        vote could be told to abort. If the caller is cancelled, the transaction may or may not be removed.
+
+        Raises:
+            TransactionRefused: The transaction is not a refused commit.
+            TransactionInDoubt: The log has failed.
+        """
+        self._check()
+        self._driver.do(self._core._forget(transaction_id))  # noqa: SLF001 - not public
+        try:
+            await self._driver.sync()
+        except StorageError as error:
+            raise TransactionInDoubt(str(error)) from error
 
     def _check(self) -> None:
         self._check_loop("a coordinator")
@@ -639,6 +676,10 @@ class TransactionCoordinator(Openable):
     def _publish(self, news: News) -> None:
         if observed.transactions is not None:
             self._emit("end" if news.final else "decide", news.transaction_id, news.state.kind.name.lower())
+        if news.state.kind is StateKind.FAILED:
+            _log.warning(
+                "the commit of %s was refused by %r. %s", news.transaction_id, news.state.details, _REFUSED_REMEDY
+            )
         waiter = self._waiters.get(news.transaction_id)
         if waiter is not None:
             waiter.update_state(news)
@@ -650,7 +691,28 @@ class TransactionCoordinator(Openable):
         emit_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)
 
     def _send(self, outgoing: Outgoing) -> None:
+        if isinstance(outgoing.message, Abort):
+            outgoing = self._dispatcher.without_held(outgoing)
+            if not outgoing.targets:
+                self._on_delivered(outgoing, BroadcastResult({}))
+                return
         self._dispatcher.send(outgoing, partial(self._on_delivered, outgoing))
+
+    def _count_early_votes(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
+        effects: CoordinatorEffects = Effects()
+        result = self._dispatcher.partial_result(transaction.id)
+        for target, delivery in result.deliveries.items():
+            if isinstance(delivery.reply, Vote):
+                with suppress(TransactionRefused):  # it is logged when the broadcast ends
+                    effects = self._core.vote(delivery.reply, now)
+            elif delivery.error is not None:
+                effects = self._not_prepared(transaction.id, target, delivery.error, result)
+            if transaction.phase is not Phase.PREPARING:
+                break  # only the response that decides has effects
+        if transaction.phase is Phase.ABORTING:
+            self._dispatcher.hold_aborts(transaction.id)
+        return effects
 
     def _on_delivered(self, outgoing: Outgoing, result: BroadcastResult) -> None:
         identity = outgoing.message.transaction_id
@@ -660,6 +722,10 @@ class TransactionCoordinator(Openable):
             # Unreachable participants are retried in the background.
             waiter.finished.set()
         now = current_backend().clock()
+        if isinstance(outgoing.message, Prepare) and self._dispatcher.release_aborts(identity):
+            aborting = self._core.transactions.get(identity)
+            if aborting is not None:
+                self._driver.do(Effects(now=(aborting.outgoing(),)))
         has_timed_out = False
         for target, delivery in result.deliveries.items():
             if isinstance(delivery.reply, (Vote, Acknowledge)):

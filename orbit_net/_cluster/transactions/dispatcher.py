@@ -1,8 +1,15 @@
-"""Sends a two-phase commit coordinator's messages, and explains their failures."""
+"""Sends a two-phase commit coordinator's messages, and explains their failures.
+
+A broadcast has one result, when its last node has responded. So an Abort normally follows every vote, and the next
+transaction on the same actors finds them unlocked. But one slow node must not hide the others' votes: whenever a
+Prepare is due for a resend or times out, the coordinator counts the responses so far. If those abort the transaction,
+the slow node's Abort is held until its Prepare has ended. Up to 0.8.0, a node would run ``abort`` beside ``prepare``.
+"""
 
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -13,7 +20,7 @@ from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import Prepare
-from orbit_net._cluster.transactions.grpc_transport import own_kind
+from orbit_net._cluster.transactions.grpc_transport import is_own_broadcast, own_kind
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net._rpc.deadline import detached
 from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused
@@ -55,6 +62,7 @@ class Dispatcher:
         self._longest = longest
         self._failing = LogRateLimiter(OUTAGE)
         self._extended: BoundedDict[TransactionId, float] = BoundedDict(_MAX_IN_FLIGHT)
+        self._held: set[TransactionId] = set()
 
     def send(self, outgoing: Outgoing, take: Callable[[BroadcastResult], None]) -> None:
         """Send the message to the targets that have no copy in flight, and call ``take`` with the result."""
@@ -67,8 +75,41 @@ class Dispatcher:
         asked = [key for target in outgoing.targets if not driver.in_flight(key := (identity, kind, target))]
         if asked:
             targets = [target for _, _, target in asked]
-            if self._begin is None or not driver.post(asked, partial(self._post, outgoing, targets), take):
+            if not self._may_post() or not driver.post(asked, partial(self._post, outgoing, targets), take):
                 driver.ask(asked, partial(self._deliver, outgoing, targets), take)
+
+    def _may_post(self) -> bool:
+        """Return whether to use ``begin_broadcast``. Ours must not bypass a program's ``broadcast_message``."""
+        if is_own_broadcast(self._begin):
+            return is_own_broadcast(self._sender.broadcast_message)
+        return self._begin is not None
+
+    def partial_result(self, transaction_id: TransactionId) -> BroadcastResult:
+        """Return the responses so far to a Prepare in flight, unless a program's own method may yet change them."""
+        sender = own_kind(self._sender)
+        if sender is None or not (is_own_broadcast(sender.broadcast_message) and is_own_broadcast(self._begin)):
+            return BroadcastResult({})
+        responses = sender._responses.get(transaction_id.id, {})  # noqa: SLF001 - not public
+        return BroadcastResult({target: each for target, each in responses.items() if each is not None})
+
+    def hold_aborts(self, transaction_id: TransactionId) -> None:
+        """Hold a transaction's Abort for the targets that have not responded to its Prepare in flight."""
+        self._held.add(transaction_id)
+
+    def without_held(self, abort: Outgoing) -> Outgoing:
+        """Return an Abort without the targets for which it is held."""
+        identity = abort.message.transaction_id
+        if identity not in self._held:
+            return abort
+        responded = self.partial_result(identity).deliveries
+        return replace(abort, targets=tuple(target for target in abort.targets if target in responded))
+
+    def release_aborts(self, transaction_id: TransactionId) -> bool:
+        """Stop holding a transaction's Abort, and return whether it was held."""
+        if not self._held or transaction_id not in self._held:
+            return False
+        self._held.remove(transaction_id)
+        return True
 
     async def send_finally(self, messages: Sequence[Outgoing]) -> None:
         """Send each message once, without the driver. Takes a limited time, even if the caller is cancelled."""

@@ -56,7 +56,7 @@ from orbit_net.security import tls_of
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from orbit_net._cluster.transactions.batch_client import PostedBroadcast
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
@@ -181,6 +181,8 @@ class GrpcTransactionMessageSender(Openable):
         self._destinations: BoundedDict[TransactionId, dict[AddressableReference, NodeId]] = BoundedDict(
             _RECENT_PREPARES
         )
+        self._responses: dict[str, Mapping[AddressableReference, Delivery | None]] = {}
+        """By a transaction's UUID: the responses so far to its Prepare in flight."""
         self._unreached = KeyedLogRateLimiter()
         self._missed = KeyedLogRateLimiter()
         self._beside_pool: CallChannels | None = None
@@ -334,10 +336,16 @@ class GrpcTransactionMessageSender(Openable):
                 nodes.update(by_node)
                 await self._to_nodes(by_node, message, limit, found, policy)
 
-            if node is None:
-                await self._lookup.with_owners(actors, limit.deadline, send)
-            else:
-                await self._to_nodes({node: wanted}, message, limit, found, policy)
+            if isinstance(message, Prepare):
+                self._responses[message.transaction_id.id] = found
+            try:
+                if node is None:
+                    await self._lookup.with_owners(actors, limit.deadline, send)
+                else:
+                    await self._to_nodes({node: wanted}, message, limit, found, policy)
+            finally:
+                if isinstance(message, Prepare):
+                    self._responses.pop(message.transaction_id.id, None)
         result = BroadcastResult(found)
         self._log_broadcast(type(message).__name__, frozenset(nodes), result)
         if not any(delivery.error is None for delivery in found.values()):
@@ -391,11 +399,15 @@ class GrpcTransactionMessageSender(Openable):
 
         def on_result(result: BroadcastResult | None) -> None:
             assert posted is not None
+            if isinstance(message, Prepare):
+                self._responses.pop(message.transaction_id.id, None)
             if result is not None and (self._unreached or not posted.smooth or _log.isEnabledFor(logging.INFO)):
                 self._log_broadcast(type(message).__name__, posted.nodes, result)
             take(result)
 
         posted = self._exchanges.begin(targets, message, on_result, node=node, timeout=timeout)
+        if posted is not None and isinstance(message, Prepare):
+            self._responses[message.transaction_id.id] = posted._found  # noqa: SLF001 - not public
         return posted
 
     def _log_broadcast(self, kind: str, nodes: frozenset[NodeId], result: BroadcastResult) -> None:
@@ -561,6 +573,14 @@ class GrpcTransactionMessageSender(Openable):
 
     def __repr__(self) -> str:
         return f"<GrpcTransactionMessageSender of {self.node_id} over {self.pool!r}>"
+
+
+_BROADCASTS: Final = (GrpcTransactionMessageSender.broadcast_message, GrpcTransactionMessageSender.begin_broadcast)
+
+
+def is_own_broadcast(method: object) -> bool:
+    """Return whether a sender's broadcast method is ours, and not a program's override, patch or wrapper."""
+    return getattr(method, "__func__", None) in _BROADCASTS
 
 
 def _summary(result: BroadcastResult) -> str:

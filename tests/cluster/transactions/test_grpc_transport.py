@@ -355,6 +355,21 @@ async def test_partial_broadcast_failure_without_details_is_resent_per_target():
         ]
 
 
+async def test_resend_to_each_target_keeps_the_timeout_of_the_broadcast():
+    node = Scripted(BroadcastMessageResponse(failed_sends=1))
+    async with sending(TransportConfig(request_timeout=600), a=node) as (sender, _):
+        await sender.broadcast_message([actor("a", 1), actor("a", 2)], Commit(ID), timeout=60)
+    assert [0 < request.timeout_ms <= 60_000 for request in node.heard] == [True] * 3
+
+
+async def test_sender_closes_its_own_pool_but_not_one_that_it_was_lent():
+    async with GrpcTransactionMessageSender(HERE, StaticNodeResolver([])) as owner:
+        async with GrpcTransactionMessageSender(HERE, owner.resolver, pool=owner.pool):
+            pass
+        assert owner.pool.running
+    assert not owner.pool.running
+
+
 async def test_broadcast_response_with_too_few_results_is_a_decode_error():
     node = Scripted(BroadcastMessageResponse(results=[TransactionMessageResponse(success=True)]))
     async with sending(a=node) as (sender, _):

@@ -96,6 +96,18 @@ async def test_coordinator_with_a_certificate_for_another_name_cannot_commit(tmp
                 await transfer(node, account("b"), account("a"), 10)
 
 
+@pytest.mark.slow
+async def test_second_coordinator_with_the_same_id_is_warned_of(tmp_path, caplog):
+    issuer = Issuer(tmp_path)
+    async with cluster(issuer, "a", "b") as nodes:
+        first, security = nodes["a"], ClusterSecurity(tls=issuer.tls("a"))
+        async with TransactionNode(NodeId("a"), first.sender.resolver, security=security) as second:
+            for worker in (first, second, first):  # the first two look like a restart
+                assert "its own node ID" not in caplog.text
+                assert (await transfer(worker, account("a"), account("b"), 1)).kind is StateKind.COMMITTED
+    assert "its own node ID" in caplog.text
+
+
 def test_transaction_sender_rejects_security_together_with_tls_or_a_pool():
     tls, resolver = TlsConfig(), StaticNodeResolver([])
     security = ClusterSecurity(secret=ClusterSecret("known to all nodes"), tls=tls)

@@ -9,6 +9,10 @@ transaction is aborted if the coordinator crashes before deciding.
 
 The coordinator resends each decision until it is acknowledged. After a crash, it resends the commit decisions in its
 log.
+
+A participant may refuse a commit, for example because its node has started without its disk. The decision is then no
+longer resent. But the vote may come back with that disk, so presumed abort must never apply: a *refused commit* is kept
+until those participants acknowledge it after all, or an operator has it forgotten.
 """
 
 from __future__ import annotations
@@ -94,6 +98,8 @@ CoordinatorEffects: TypeAlias = Effects[DecisionRecord]
 
 _SUPERSEDED: Final = 256
 """Stale timers that may accumulate, in addition to one per transaction, before the heap is rebuilt."""
+_MAX_REFUSED: Final = 50_000
+"""Refused commits, of about 2 kB each, at which no transaction may begin. One lost disk causes far fewer."""
 _UNDECIDED: Final = (Phase.ACTIVE, Phase.QUEUED, Phase.PREPARING)
 
 PRESUMED_ABORTED: Final = TransactionState(StateKind.ABORTED, "the coordinator does not know it: presumed aborted")
@@ -118,6 +124,7 @@ class CoordinatorCore:
         self.log_id = 0
         self.transactions: OrderedDict[TransactionId, Transaction] = OrderedDict()
         self.ended: OrderedDict[TransactionId, Transaction] = OrderedDict()
+        self._refused: dict[TransactionId, Transaction] = {}
         self._timers: list[tuple[float, int, Transaction]] = []
         self._order = count()
         self._numbers = count(1)
@@ -126,6 +133,8 @@ class CoordinatorCore:
         """The number from which every commit of this log is in ``transactions`` or ``ended``."""
         self._describe: Callable[[TransactionId, list[AddressableReference]], str] = _listed
         """Names the participants whose votes are missing."""
+        self._count_early_votes: Callable[[Transaction, float], CoordinatorEffects] = lambda _, now: Effects()
+        """Passes this core the responses to a Prepare whose broadcast still waits for other nodes."""
 
     # --- application requests --------------------------------------------------------------------
 
@@ -145,7 +154,7 @@ class CoordinatorCore:
         ``config.max_transactions`` transactions are already unfinished.
         """
         self._own(transaction_id)
-        if transaction_id in self.transactions or transaction_id in self.ended:
+        if self.get(transaction_id) is not None:
             raise TransactionRefused(f"the transaction {transaction_id} already exists")
         self._make_room()
         config = self.config
@@ -212,7 +221,7 @@ class CoordinatorCore:
         transaction = self._find(vote.transaction_id)
         yes = vote.vote.kind is VoteKind.YES
         if transaction is None:
-            ended = self.ended.get(vote.transaction_id)
+            ended = self.get(vote.transaction_id)
             # A no voter has aborted by itself. A delayed duplicate of a counted yes must not be answered with Abort.
             if not yes or (ended is not None and ended.phase is Phase.COMMITTED) or self._is_lost(vote.transaction_id):
                 return Effects()
@@ -247,8 +256,10 @@ class CoordinatorCore:
         """
         transaction = self._find(acknowledge.transaction_id)
         if transaction is None:
-            return Effects()
+            return self._acknowledge_refused(acknowledge)
         name = self._participant(transaction, acknowledge.participant)
+        if transaction.refusals and acknowledge.success:
+            transaction.refusals.pop(name, None)
         # A duplicate, or a response to a message from before the decision.
         if transaction.phase not in (Phase.COMMITTING, Phase.ABORTING) or name not in transaction.waiting:
             return Effects()
@@ -256,6 +267,24 @@ class CoordinatorCore:
         if not acknowledge.success:
             transaction.refusals[name] = acknowledge.error or "no reason given"
         return Effects() if transaction.waiting else self._finish(transaction, now)
+
+    def _acknowledge_refused(self, acknowledge: Acknowledge) -> CoordinatorEffects:
+        """End a refused commit once all who refused it have committed. A recovered one does not know who they are."""
+        transaction = self._refused.get(acknowledge.transaction_id)
+        name = as_text(acknowledge.participant)
+        if transaction is None or not acknowledge.success or name not in transaction.refusals:
+            return Effects()
+        del transaction.refusals[name]
+        return Effects() if transaction.refusals else self._forget(transaction.id)
+
+    def _forget(self, transaction_id: TransactionId) -> CoordinatorEffects:
+        """Turn a refused commit into a finished one. Raises :class:`TransactionRefused` for any other transaction."""
+        transaction = self._refused.pop(transaction_id, None)
+        if transaction is None:
+            raise TransactionRefused(f"{transaction_id} is not among the refused commits of {self.node}")
+        transaction.failure = ""
+        self._remember(transaction)
+        return Effects(records=(Finished(transaction_id),))
 
     def undelivered(
         self,
@@ -312,8 +341,9 @@ class CoordinatorCore:
         return FORGOTTEN if state is PRESUMED_ABORTED and not is_covered else state
 
     def get(self, transaction_id: TransactionId) -> Transaction | None:
-        """Return an unfinished or recently finished transaction, or None."""
-        return self.transactions.get(transaction_id) or self.ended.get(transaction_id)
+        """Return an unfinished or recently finished transaction, or a commit that a participant refused, or None."""
+        transaction = self.transactions.get(transaction_id) or self.ended.get(transaction_id)
+        return transaction or self._refused.get(transaction_id)
 
     # --- timers and recovery ---------------------------------------------------------------------
 
@@ -341,8 +371,13 @@ class CoordinatorCore:
         messages: list[Outgoing] = []
         decisions: list[Outgoing] = []
         news: list[News] = []
+        early: CoordinatorEffects = Effects()
         while (due := self.due()) is not None and due <= now:
             _, _, transaction = heapq.heappop(self._timers)
+            if transaction.phase is Phase.PREPARING:
+                early = early.then(self._count_early_votes(transaction, now))
+                if transaction.phase not in _UNDECIDED:
+                    continue
             if transaction.phase in _UNDECIDED and transaction.deadline <= now:
                 transaction.timed_out = True
                 transaction.retryable = transaction.phase is Phase.QUEUED
@@ -353,7 +388,7 @@ class CoordinatorCore:
                 # The decision may not be durable yet.
                 (decisions if transaction.phase is Phase.COMMITTING else messages).append(transaction.outgoing())
                 self._again(transaction, now)
-        return Effects(now=tuple(messages), after=tuple(decisions), news=tuple(news))
+        return early.then(Effects(now=tuple(messages), after=tuple(decisions), news=tuple(news)))
 
     def _lateness(self, transaction: Transaction) -> str:
         if transaction.phase is Phase.ACTIVE:
@@ -382,10 +417,10 @@ class CoordinatorCore:
         for record in stored.decisions:
             # No operations are needed: only the decision remains to be delivered.
             transaction = Transaction(record.transaction_id, timeout=0.0, deadline=now, now=now)
-            # A failed transaction is retained only for status queries.
             if isinstance(record, Failed):
                 transaction.phase = Phase.COMMITTED
                 transaction.failure = record.reason
+                self._refused[transaction.id] = transaction
                 self._remember(transaction)
                 continue
             transaction.phase = Phase.COMMITTING
@@ -431,6 +466,7 @@ class CoordinatorCore:
         # Lazy: if a crash loses this record, the decision is only resent once more.
         if commits and transaction.refusals:
             transaction.failure = "; ".join(f"{name}: {reason}" for name, reason in transaction.refusals.items())
+            self._refused[transaction.id] = transaction
             lazy = (Failed(transaction.id, transaction.failure),)
         elif commits:
             lazy = (Finished(transaction.id),)
@@ -466,6 +502,11 @@ class CoordinatorCore:
 
     def _make_room(self) -> None:
         """Ensure capacity for one more transaction. An aborting one can be evicted: its participants will query."""
+        if len(self._refused) >= _MAX_REFUSED:
+            raise TransactionRefused(
+                f"participants have refused {len(self._refused)} commits of {self.node}: reconcile those in "
+                "coordinator.refused_commits, and call coordinator.forget() for each"
+            )
         if len(self.transactions) < self.config.max_transactions:
             return
         for transaction in self.transactions.values():
@@ -498,7 +539,7 @@ class CoordinatorCore:
         transaction = self._find(transaction_id)
         if transaction is not None:
             return transaction
-        ended = self.ended.get(transaction_id)
+        ended = self.get(transaction_id)
         raise TransactionRefused(
             f"the transaction {transaction_id} is unknown" if ended is None else f"{transaction_id} is {ended.state}"
         )

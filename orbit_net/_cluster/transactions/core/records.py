@@ -32,7 +32,7 @@ class Finished:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """A coordinator's record of a heuristic failure: some participants never will commit. Kept for an operator."""
+    """A coordinator's record of a commit that some participants refused. It stays until a :class:`Finished`."""
 
     transaction_id: TransactionId
     reason: str

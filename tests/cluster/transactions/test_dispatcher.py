@@ -1,0 +1,105 @@
+"""How a coordinator uses its sender: votes beside a slow node, and a program's own ``broadcast_message``."""
+
+import anyio
+import pytest
+
+from orbit_net._cluster.transactions.dispatcher import Dispatcher
+from orbit_net.errors import TransactionAborted
+from orbit_net.model import NodeId
+from orbit_net.transactions import Commit, GrpcTransactionMessageSender, Prepare, TransactionCoordinator
+from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, Resolver, run_transaction, running
+from support.mutation import Bug
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+SLOW = 20
+
+
+@pytest.fixture(autouse=True)
+def cached_owners(monkeypatch):
+    """The batching stream needs a resolver with ``cached_owner``."""
+    monkeypatch.setattr(Resolver, "cached_owner", lambda self, actor: NodeId(actor.addressable_type), raising=False)
+
+
+@pytest.fixture(params=[0, 3], ids=["unary", "stream"])
+def warm_up(request):
+    return request.param
+
+
+async def slow_ledger(world, warm_up):
+    """Run ``warm_up`` transactions, and then serve a ledger whose ``prepare`` is slow."""
+    world.registry.add(LEDGER, Ledger())
+    for _ in range(warm_up):
+        await run_transaction(world.nodes["app"], {LEDGER: 0, CHECKING: 0, SAVINGS: 0})
+    ledger = Ledger(lambda method: anyio.sleep(SLOW if method == "prepare" else 0))
+    world.registry.add(LEDGER, ledger)
+    return ledger
+
+
+@pytest.mark.parametrize("others", [{}, {SAVINGS: 1}], ids=["alone", "beside-a-yes"])
+async def test_no_vote_counts_while_another_node_is_slow(warm_up, others):
+    async with running("app", "b", "c", "own") as world:
+        ledger, app = await slow_ledger(world, warm_up), world.nodes["app"]
+        with anyio.fail_after(app.coordinator.config.resend_initial + 0.1):
+            with pytest.raises(TransactionAborted, match="not enough"):
+                await run_transaction(app, {LEDGER: 1, CHECKING: -500, **others})
+        assert world.in_doubt() == 0
+        await anyio.sleep(SLOW)
+        assert (ledger.prepared, ledger.balance, app.coordinator.under_way) == ({}, 100, 0)
+
+
+@pytest.mark.parametrize("is_mutant", [False, True])
+async def test_early_abort_is_not_sent_to_a_node_that_still_prepares(is_mutant, monkeypatch, caplog):
+    if is_mutant:
+        Bug(Dispatcher, "hold_aborts", "self._held.add(transaction_id)", "pass").inject(monkeypatch)
+    caplog.set_level("INFO", "orbit_net.transactions")
+    async with running("app", "b", "own") as world:
+        await slow_ledger(world, 0)
+        with pytest.raises(TransactionAborted):
+            await run_transaction(world.nodes["app"], {LEDGER: 1, CHECKING: -500})
+        await anyio.sleep(SLOW * 0.75)
+        assert ("broadcast Abort" in caplog.text) == is_mutant
+
+
+async def test_timeout_names_only_the_participant_that_has_not_voted(warm_up):
+    async with running("app", "b", "c", "own") as world:
+        await slow_ledger(world, warm_up)
+        with pytest.raises(TransactionAborted, match=str(LEDGER)) as raised:
+            await run_transaction(world.nodes["app"], {CHECKING: -1, LEDGER: 1}, timeout=0.2)
+        assert str(CHECKING) not in str(raised.value)
+
+
+async def test_early_yes_votes_commit_with_the_slow_one(warm_up):
+    async with running("app", "b", "c", "own") as world:
+        ledger = await slow_ledger(world, warm_up)
+        await run_transaction(world.nodes["app"], {CHECKING: -1, LEDGER: 1})
+        assert (world.balance(CHECKING), ledger.balance) == (99, 101)
+
+
+@pytest.mark.parametrize("way", ["subclass", "patch", "proxy"])
+async def test_own_broadcast_message_sees_every_message(way, monkeypatch):
+    seen, original = [], GrpcTransactionMessageSender.broadcast_message
+
+    async def audited(self, targets, message, **options):
+        seen.append(type(message))
+        return await original(sender, targets, message, **options)
+
+    class Subclass(GrpcTransactionMessageSender):
+        broadcast_message = audited
+
+    class Proxy:
+        broadcast_message = audited
+
+        def __getattr__(self, name):
+            return getattr(sender, name)
+
+    kind = Subclass if way == "subclass" else GrpcTransactionMessageSender
+    async with running("own") as world, world.pool() as pool, kind(APP, world.resolver, pool=pool) as sender:
+        world.registry.add(LEDGER, Ledger())
+        async with TransactionCoordinator(APP, Proxy() if way == "proxy" else sender) as coordinator:
+            if way == "patch":
+                monkeypatch.setattr(kind, "broadcast_message", audited)
+            for _ in range(5):
+                async with coordinator.transaction() as transaction:
+                    await transaction.add_operation(LEDGER, "add", 1)
+    assert seen == [Prepare, Commit] * 5
