@@ -22,6 +22,7 @@ from orbit_net._cluster.transactions.core.records import (
 from orbit_net._cluster.transactions.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
+from orbit_net._cluster.transactions.placement.marks import check_not_moving
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, check_folder, decoding, names_in
 from orbit_net._cluster.wal.migration import Migration, warn_of_unused
@@ -125,6 +126,7 @@ class _DiskRecords:
         check_folder(self._log.path, TRANSACTION_LOG, self._files)
         batches = self._log.load()
         try:
+            self._check_usable()
             with decoding(self._log.path, TRANSACTION_LOG):
                 for piece in self._log.read_checkpoint():
                     self._replay(piece.splitlines())
@@ -136,6 +138,10 @@ class _DiskRecords:
         except BaseException:
             self.close()
             raise
+
+    def _check_usable(self) -> None:
+        """Raise :class:`StorageError` if the log, which is now locked, must not be used."""
+        check_not_moving(self._log.path)
 
     def _end_checkpoint(self) -> None:
         """Do nothing. It is called between the replay of a checkpoint and that of the later records."""
