@@ -94,7 +94,8 @@ class PlacementCheck:
                     stored = read_mark(directory / PINNED, list)  # a few bytes, read once
                     self._pinned = None if stored is None else set(map(str, stored))
                 self._inventory.start_task(self._record_pins, directory / PINNED)
-            _log.error("%s", self._describe(await self._wait_for_misplaced()))
+            misplaced = await self._wait_for_misplaced()
+            _log.error("the placement check of transaction states failed: %s", self._describe(misplaced))
         finally:
             unsubscribe()
 
