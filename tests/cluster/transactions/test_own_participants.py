@@ -2,6 +2,7 @@
 
 import logging
 from contextlib import asynccontextmanager, suppress
+from unittest import mock
 
 import anyio
 import pytest
@@ -225,6 +226,18 @@ async def test_unknown_outcome_is_listed_and_warned_of_until_it_is_resolved(case
         assert "TransactionService.resolve()" in warning
         await service.resolve(identity, commit=commit)
         assert (service.in_doubt_transactions, table.held, table.commits) == ([], set(), commit)
+
+
+async def test_status_that_comes_as_a_separate_message_as_from_orbit_rs_ends_the_queries():
+    table, identity = Table(), TransactionId.new(APP)
+    sender = mock.Mock(send_message=mock.AsyncMock(return_value=None))
+    async with serving(table, sender) as service:
+        await send(service, Prepare(identity, (), 1))
+        await anyio.sleep(2.7)
+        assert table.held
+        await send(service, StatusResponse(identity, COMMITTING))
+        await anyio.sleep(60)
+        assert (table.commits, service.in_doubt_transactions, sender.send_message.call_count) == (1, [], 1)
 
 
 async def test_resolve_does_not_overrule_a_coordinator():

@@ -164,7 +164,8 @@ class _Cluster:
         for name, service in self.services.items():
             held = [table.held for table in self.tables[name] if table.held]
             if held or service.in_doubt_transactions or service.coordinator.under_way:
-                raise InvariantViolation(f"{name} is unfinished: {held}, {service.in_doubt_transactions}")
+                left = f"{service.coordinator!r}, prepared {held}, in doubt {service.in_doubt_transactions}"
+                raise InvariantViolation(f"unfinished after {_CALM:g} s without faults: {left}")
 
 
 def simulate_own(seed, transactions=80):

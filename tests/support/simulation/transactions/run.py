@@ -20,8 +20,9 @@ def simulate(seed, transactions=TRANSACTIONS):
 
 
 def _simulate_both(seed):
+    bank = simulate(seed)
     simulate_own(seed)
-    return simulate(seed)
+    return bank
 
 
 def _count(bank):
