@@ -14,6 +14,7 @@ from orbit_net._cluster.transactions.core.messages import Prepare
 from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.disk import _DiskRecords
+from orbit_net._cluster.transactions.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.journal import Journal
 from orbit_net._cluster.wal import record_log as recovery
 from orbit_net._cluster.wal.record_log import RecordLog, Segment
@@ -64,14 +65,14 @@ BUGS = {
         CoordinatorCore, "_is_lost", "transaction_id.log_id not in (0, self.log_id)", "False", seed=4
     ),
     "a restarted coordinator forgets its decisions": Bug(
-        CoordinatorCore, "recover", "for record in stored.decisions", "for record in ()"
+        CoordinatorCore, "recover", "for record in stored.decisions", "for record in ()", seed=4
     ),
     "a decision is told only once": Bug(CoordinatorCore, "_again", "now + transaction.delay", "now + 1e9"),
     "the turn of the next transaction never comes": Bug(
         CoordinatorCore, "_next", "for turn in turns", "for turn in [*turns][:0]"
     ),
     "numbers begin anew with each start": Bug(
-        CoordinatorCore, "recover", "count(first_number(stored.opened))", "count(1)"
+        CoordinatorCore, "recover", "count(first_number(stored.opened))", "count(1)", seed=11
     ),
     "room is made by forgetting what is decided": Bug(
         CoordinatorCore, "_make_room", "if transaction.phase is Phase.ABORTING:", "if True:"
@@ -174,12 +175,16 @@ BUGS = {
         "isinstance(delivery.reply, (Vote, Acknowledge))",
         "isinstance(delivery.reply, Vote)",
     ),
+    "an abort by an early vote is not executed": Bug(
+        TransactionCoordinator, "_count_early_votes", "return effects", "return Effects()"
+    ),
+    "an Abort is held for ever": Bug(Dispatcher, "release_aborts", "self._held.remove(transaction_id)", "pass", seed=3),
     "a message is in flight for ever": Bug(CoreDriver, "_ask", "self._in_flight.difference_update(keys)", "pass"),
     "a coordinator speaks of what is not durable": Bug(
-        TransactionCoordinator, "get_transaction_state", "await self._driver.sync()", "pass"
+        TransactionCoordinator, "get_transaction_state", "await self._driver.sync()", "pass", seed=4
     ),
     "a read is answered before it is durable": Bug(
-        DurableParticipants, "read", "await self._driver.sync()", "pass", seed=14
+        DurableParticipants, "read", "await self._driver.sync()", "pass", seed=30
     ),
     "what was read is not compared": Bug(
         TransactionCoordinator,
