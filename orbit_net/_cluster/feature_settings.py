@@ -86,6 +86,8 @@ class RaftConfig:
         trusted: Orbit-RS nodes that are known to persist their log and votes, and so count towards a quorum. Listing
             one that does not can lose acknowledged writes.
         core: Batch sizes, flow control and optional features of the algorithm.
+        forward: Send this node's proposals and reads to the leader, and wait through elections, instead of raising
+            ``NotLeader``. Leave it off if the program relies on ``NotLeader`` to act only on the leader.
     """
 
     election_timeout: SecondsRange = seconds_range(0.15, 0.3)
@@ -96,6 +98,7 @@ class RaftConfig:
     proposal_timeout: Seconds = seconds(5.0)
     trusted: Collection[NodeId] = ()
     core: CoreConfig = field(default_factory=CoreConfig)
+    forward: bool = False
 
     def __post_init__(self) -> None:
         settle(self, "heartbeat_interval", "tick", "proposal_timeout")
@@ -113,6 +116,7 @@ class RaftConfig:
         if not isinstance(given, Collection) or not all(isinstance(node, NodeId) for node in given):
             raise invalid_argument("RaftConfig.trusted", given, "a collection of NodeId")
         instance("RaftConfig.core", self.core, CoreConfig, optional=False)
+        instance("RaftConfig.forward", self.forward, bool, optional=False)
         self.in_ticks()
 
     def limit(self, timeout: Timeout) -> float:

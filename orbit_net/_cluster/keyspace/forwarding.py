@@ -14,7 +14,13 @@ from orbit_net._cluster.keyspace.commit_notice import COMMIT
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
 from orbit_net._cluster.keyspace.member_list import number_of
-from orbit_net._cluster.raft.consensus import announce_commit, last_leader, wait_until
+from orbit_net._cluster.raft.consensus import (
+    announce_commit,
+    last_leader,
+    propose_as_leader,
+    read_as_leader,
+    wait_until,
+)
 from orbit_net.client import CallOptions
 from orbit_net.errors import (
     ConfigurationError,
@@ -128,7 +134,7 @@ class LeaderRoute(Openable):
             raise GRPCError(*TOO_LARGE)
 
         async def here() -> Answer:
-            applied = await self._consensus.propose(command)
+            applied = await propose_as_leader(self._consensus, command)
             answer: Answer = self._members.sign(applied.result)
             return answer
 
@@ -144,7 +150,7 @@ class LeaderRoute(Openable):
         """Run a linearizable read on the leader."""
 
         async def here() -> Answer:
-            await self._consensus.read_index()
+            await read_as_leader(self._consensus)
             await self.wait_consistent()
             return self._members.sign(read())
 

@@ -12,6 +12,7 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.lease_clock import LeaseClock
+from orbit_net._cluster.raft.consensus import propose_as_leader, read_as_leader
 from orbit_net.errors import NotLeader, OrbitError
 from orbit_net.proto.etcdserverpb import LeaseRevokeRequest
 
@@ -74,7 +75,7 @@ class Lessor:
         """Renew a lease and return its TTL, or 0 if it does not exist. Raises like ``read_index``."""
         # Count from before the quorum check, so that any newer leader's clock starts later.
         asked = anyio.current_time()
-        await self._consensus.read_index()
+        await read_as_leader(self._consensus)
         if not await self._is_alive(lease):
             return 0
         seconds = self._keyspace.leases.seconds[lease]
@@ -83,7 +84,7 @@ class Lessor:
 
     async def remaining(self, lease: int) -> int | None:
         """Return a lease's remaining seconds, or None if it does not exist. Raises like ``read_index``."""
-        await self._consensus.read_index()
+        await read_as_leader(self._consensus)
         if not await self._is_alive(lease):
             return None
         return int(self._clock.remaining(lease, anyio.current_time()))
@@ -121,7 +122,7 @@ class Lessor:
 
     async def _revoke(self, lease: int) -> None:
         try:
-            await self._consensus.propose(encode_request(LeaseRevokeRequest(id=lease)))
+            await propose_as_leader(self._consensus, encode_request(LeaseRevokeRequest(id=lease)))
         except GRPCError:
             return  # already revoked
 

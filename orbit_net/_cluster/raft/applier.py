@@ -65,6 +65,11 @@ class Applier:
         self._not_applied_log = LogRateLimiter(OUTAGE)
         self._raised_log = KeyedLogRateLimiter(_REMINDER)
 
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the state machine has restored only a part of a snapshot."""
+        return self._restoring is not None
+
     def take(self, ready: Ready, leader: str | None) -> None:
         """Queue the snapshot, committed entries and confirmed reads of a ``Ready``."""
         if ready.snapshot is not None:
@@ -133,7 +138,7 @@ class Applier:
                 failure.__cause__ = error
                 self._waiters.failed(entry, failure)
                 return
-        if entry.index in self._waiters.entries and self._applying is None:
+        if (entry.index in self._waiters.entries or self._waiters.forwarded is not None) and self._applying is None:
             self._waiters.done(entry, result)
 
     def _log_raised(self, entry: Entry, error: Exception) -> None:

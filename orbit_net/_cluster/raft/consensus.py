@@ -33,6 +33,8 @@ from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, HardStat
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
+from orbit_net._cluster.raft.forwarding.forwarder import Forwarder
+from orbit_net._cluster.raft.forwarding.intake import ForwardIntake
 from orbit_net._cluster.raft.member_check import MemberCheck
 from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
@@ -55,6 +57,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.feature_settings import CoreConfig
     from orbit_net._cluster.raft.commands import RaftCommand
     from orbit_net._cluster.raft.core.messages import CoreStatus, Message
+    from orbit_net._cluster.raft.forwarding.intake import Reply
+    from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._cluster.raft.storage.memory import Storage
     from orbit_net._cluster.raft.transport import MessageTransport, RaftTransport, UnaryTransport
@@ -195,6 +199,8 @@ class RaftConsensus(Openable):
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self._driver: Driver | None = None
         self._router: MessageRouter | None = None
+        self._forward_intake: ForwardIntake | None = None
+        self._forwarder: Forwarder | None = None
         self._tasks = TaskOwner("a RaftConsensus")
         self._conditions = Conditions()
         self._stopped = anyio.Event()
@@ -248,6 +254,9 @@ class RaftConsensus(Openable):
         core = await run_to_completion(load, str(self.node_id), self._first, storage, self._state_machine)
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
+        self._forward_intake = ForwardIntake(self._driver)
+        if self.config.forward:
+            self._forwarder = Forwarder(self._driver, self._forward_intake, transport, self.config)
         self.recognition.begin(self._driver, router.reaches)
         if self._has_only_calls:
             core.cluster_id.may_generate = False
@@ -316,8 +325,11 @@ class RaftConsensus(Openable):
         :class:`Exception` of the state machine is re-raised here; any other becomes a :class:`RaftError`. If the caller
         is cancelled, the command may or may not be applied.
 
+        With ``RaftConfig(forward=True)``, any member accepts commands other than changes of members, and the call waits
+        through an election.
+
         Raises:
-            NotLeader: This node is not the leader. The command will not be applied.
+            NotLeader: This node is not the leader, and did not forward to one. The command will not be applied.
             ProposalDropped: The command was rejected or overwritten and will not be applied, for example because no
                 majority persists its log (Orbit-RS nodes do not).
             OutcomeUnknown: ``timeout`` (default ``proposal_timeout``) expired, or the node stopped meanwhile.
@@ -333,6 +345,8 @@ class RaftConsensus(Openable):
             if self._cannot_apply is not None:
                 raise ConfigurationError(self._cannot_apply)
             driver = self._here()
+            if self._forwarder is not None:
+                return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
             return Applied(
                 *await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command)))
             )
@@ -357,14 +371,17 @@ class RaftConsensus(Openable):
         """Wait until the local state machine has applied everything committed before this call; return that index.
 
         A read of the state machine directly afterwards is linearizable (ReadIndex, thesis §6.4). Raises
-        :class:`NotLeader`, or :class:`OutcomeUnknown` after ``timeout`` seconds.
+        :class:`NotLeader`, or :class:`OutcomeUnknown` after ``timeout`` seconds. With ``RaftConfig(forward=True)``, it
+        works on any member, and so does not show that this node is the leader.
         """
         driver = self._running()
+        if self._forwarder is not None:
+            return await self._forwarder.read_index(self.config.limit(timeout))
         _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
         return int(index)
 
     def is_leader(self) -> bool:
-        """Return whether this node believes it is the leader. :meth:`read_index` confirms that with a quorum."""
+        """Return whether this node believes it is the leader. Without ``forward``, :meth:`read_index` confirms it."""
         return self._driver is not None and self._driver.is_leader
 
     def get_leader(self) -> NodeId | None:
@@ -584,6 +601,10 @@ class RaftConsensus(Openable):
             return
         assert self._router is not None
         self._notifications.look(driver, self._router)
+        if self._forward_intake is not None:
+            self._forward_intake.after_turn()
+        if self._forwarder is not None:
+            self._forwarder.poll()
         if self._member_check is not None and not driver.stopped and self._member_check.run_if_due():
             self._member_check = None
         if self._conditions.waiting:
@@ -704,6 +725,35 @@ def check_running(consensus: RaftConsensus) -> None:
 async def wait_until(consensus: RaftConsensus, condition: Callable[[], bool], timeout: Timeout = None) -> None:
     """Wait for a condition that is checked after each driver iteration. Raises like ``wait_leader``."""
     await consensus._until(condition, timeout)  # noqa: SLF001
+
+
+async def propose_as_leader(consensus: RaftConsensus, command: RaftCommand) -> Applied:
+    """Propose a command that must never be forwarded. Raises :class:`NotLeader` on a follower."""
+    if not _forwards(consensus):
+        return await consensus.propose(command)
+    driver = consensus._running()  # noqa: SLF001
+    waiter = driver.propose(encode_command(command))
+    return Applied(*await consensus._settle(driver, consensus.config.proposal_timeout, waiter))  # noqa: SLF001
+
+
+async def read_as_leader(consensus: RaftConsensus) -> None:
+    """Wait like ``read_index``, but never forward. Raises :class:`NotLeader` on a follower."""
+    if not _forwards(consensus):
+        await consensus.read_index()
+        return
+    driver = consensus._running()  # noqa: SLF001
+    await consensus._settle(driver, consensus.config.proposal_timeout, driver.read_index())  # noqa: SLF001
+
+
+def _forwards(consensus: object) -> bool:
+    return getattr(consensus, "_forwarder", None) is not None
+
+
+def receive_forwarded(consensus: RaftConsensus, request: ForwardRequest, reply: Reply) -> None:
+    """Queue a forwarded request from an authenticated node."""
+    intake = consensus._forward_intake  # noqa: SLF001
+    if intake is not None:
+        intake.receive(request, reply)
 
 
 def announce_commit(consensus: RaftConsensus) -> None:

@@ -20,6 +20,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._cluster.raft.core.rejected_messages import HIGHEST
+from orbit_net._cluster.raft.forwarding.messages import ForwardRequest, ForwardResponse
 from orbit_net._cluster.raft.storage.encoding import (
     check_name,
     decode_entries,
@@ -33,6 +34,8 @@ from orbit_net.model import NodeId, context_of
 from orbit_net.proto.orbit.consensus import (
     AppendEntriesRequestProto,
     AppendEntriesResponseProto,
+    ForwardRequestProto,
+    ForwardResponseProto,
     LogEntryProto,
     PeerMessageProto,
     TimeoutNowProto,
@@ -236,7 +239,7 @@ def snapshot_from_proto(head: SnapshotChunkProto, target: str) -> InstallSnapsho
     return InstallSnapshot(head.term, node_name(head.leader_id), target, snapshot, head.context)
 
 
-def message_to_proto(message: Message) -> PeerMessageProto:
+def message_to_proto(message: Message | ForwardResponse) -> PeerMessageProto:
     """Encode a message for the ``Exchange`` stream."""
     match message:
         case VoteRequest():
@@ -250,6 +253,8 @@ def message_to_proto(message: Message) -> PeerMessageProto:
         case TimeoutNow():
             order = TimeoutNowProto(term=message.term, leader_id=message.sender, successor=message.successor)
             return PeerMessageProto(timeout_now=order)
+        case ForwardResponse():
+            return PeerMessageProto(forward_response=_forward_response_to_proto(message))
         case InstallSnapshot():
             raise DecodeError(
                 "a Raft snapshot cannot be sent on the Exchange message stream: it needs the InstallSnapshot RPC"
@@ -271,6 +276,49 @@ def message_from_proto(message: PeerMessageProto, target: str) -> Message:
         successor = node_name(order.successor) if order.successor else target
         return TimeoutNow(order.term, node_name(order.leader_id), target, successor=successor)
     raise DecodeError("unknown Raft message type")
+
+
+def forward_to_proto(request: ForwardRequest) -> PeerMessageProto:
+    """Encode a forwarded request for the ``Exchange`` stream."""
+    message = ForwardRequestProto(
+        term=request.term,
+        member_id=request.sender,
+        session=request.session,
+        number=request.number,
+        entries=[LogEntryProto(command=data.decode(), context=dict(context)) for data, context in request.commands],
+        read=request.is_read,
+    )
+    return PeerMessageProto(forward_request=message)
+
+
+def forward_from_proto(message: ForwardRequestProto, target: str) -> ForwardRequest:
+    """Decode a forwarded request. Raises :class:`DecodeError` if it has a membership."""
+    if any(row.membership for row in message.entries):
+        raise DecodeError("a change of Raft members cannot be forwarded")
+    commands = [(entry.command, entry.context) for entry in _entries_from_proto(message.entries)]
+    sender = node_name(message.member_id)
+    if sender == target:
+        raise DecodeError(f"a forwarded Raft request names its receiver, {target}, as the sender")
+    return ForwardRequest(message.term, sender, target, message.session, message.number, commands, message.read)
+
+
+def _forward_response_to_proto(response: ForwardResponse) -> ForwardResponseProto:
+    return ForwardResponseProto(
+        session=response.session,
+        number=response.number,
+        indexes=[index for index, _ in response.outcomes],
+        errors={position: error for position, (_, error) in enumerate(response.outcomes) if error},
+        refusal=response.refusal,
+    )
+
+
+def forward_response_from_proto(message: PeerMessageProto) -> ForwardResponse:
+    """Decode the response to a forwarded request. Raises :class:`DecodeError` for any other message."""
+    response = message.forward_response
+    if response is None:
+        raise DecodeError("expected the response to a forwarded Raft request")
+    outcomes = [(index, response.errors.get(position, "")) for position, index in enumerate(response.indexes)]
+    return ForwardResponse(response.session, response.number, outcomes, response.refusal)
 
 
 def _entries_to_proto(entries: Sequence[Entry]) -> list[LogEntryProto]:

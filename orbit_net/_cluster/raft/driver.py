@@ -187,13 +187,18 @@ class Driver:
 
         Without the report, the core finds out from the next heartbeat.
         """
-        if not self.stopped and len(self._requests) < _INBOX:
-            self._enqueue(lambda: self.core.report_unreachable(node))
+        self.in_next_turn(lambda: self.core.report_unreachable(node))
+
+    def in_next_turn(self, action: Callable[[], None]) -> bool:
+        """Queue ``action`` and return True, unless the driver has stopped or is overloaded."""
+        if self.stopped or len(self._requests) >= _INBOX:
+            return False
+        self._enqueue(action)
+        return True
 
     def announce_commit(self) -> None:
         """Send the commit index to the followers in the next turn, unless the driver has stopped or is overloaded."""
-        if not self.stopped and len(self._requests) < _INBOX:
-            self._enqueue(self._tell_commit)
+        self.in_next_turn(self._tell_commit)
 
     def _tell_commit(self) -> None:
         if self.is_leader:
@@ -428,6 +433,11 @@ class Driver:
     def applied(self) -> int:
         """The last index that the state machine has applied. The core's is ahead of it while a batch is queued."""
         return self._applier.index
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the state machine has restored only a part of a snapshot."""
+        return self._applier.is_restoring
 
     @property
     def is_leader(self) -> bool:

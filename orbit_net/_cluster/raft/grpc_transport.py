@@ -22,6 +22,7 @@ from orbit_net._base.validation import Timeout, duration, instance, invalid_argu
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.raft.call_sender import CALLS, calling_node, transfer_time
 from orbit_net._cluster.raft.convert import node_name
+from orbit_net._cluster.raft.forwarding.link import LeaderLink
 from orbit_net._cluster.raft.lingering_channels import LingeringChannels
 from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
         VoteRequest,
         VoteResponse,
     )
+    from orbit_net._cluster.raft.forwarding.forwarder import Forwarder
+    from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
     from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
     from orbit_net._cluster.raft.transport import Receiver
     from orbit_net.client import OutgoingCall, TlsConfig
@@ -128,6 +131,7 @@ class GrpcRaftTransport(Openable):
         self._addresses: dict[str, str] = {}
         self._first_addresses: dict[str, str] = {}
         self._peers: dict[str, RaftPeer] = {}
+        self._leader_link: LeaderLink | None = None
         self._heartbeat_log = LogRateLimiter(OUTAGE)
         self._missed_logs: BoundedDict[str, LogRateLimiter] = BoundedDict(_MAX_TRACKED)
         self._wrong_sender_log = KeyedLogRateLimiter()
@@ -230,6 +234,7 @@ class GrpcRaftTransport(Openable):
                 await anyio.sleep_forever()
             finally:
                 self._peers.clear()
+                self._leader_link = None
                 self._receiver = None
 
     def send(self, message: Message) -> None:
@@ -237,6 +242,23 @@ class GrpcRaftTransport(Openable):
         peer = self._peers.get(message.target) or self._connect(message.target)
         if peer is not None:
             peer.send(message)
+
+    def _forward_to_leader(self, request: ForwardRequest, forwarder: Forwarder) -> None:
+        """Queue a forwarded request without waiting."""
+        if self._receiver is None or self._tasks is None:
+            return
+        address = self._addresses.get(request.target)
+        if address is None:
+            reason = f"the transport has no address for the leader; {ADDRESS_REMEDY}"
+            forwarder.link_failed(request.term, reason, is_refusal=True)
+            return
+        link = self._leader_link
+        if link is None or not link.reaches(request.term, address):
+            if link is not None:
+                link.close()
+            link = self._leader_link = LeaderLink(request.term, address, forwarder)
+            start_shared(self._tasks, link.run, self._channels.make, self._metadata())
+        link.send(request)
 
     def _connect(self, name: str) -> RaftPeer | None:
         address = self._addresses.get(name)

@@ -117,7 +117,9 @@ def _encoded(parts: list[dict[str, Any]]) -> Iterator[bytes]:
 
 @set_module("orbit_net.raft")
 class ReplicatedKeyValue:
-    """A linearizable key-value client for use on the leader. Methods raise like :meth:`RaftConsensus.propose`.
+    """A linearizable key-value client for the leader, or with ``RaftConfig(forward=True)`` for any member.
+
+    Methods raise like :meth:`RaftConsensus.propose`.
 
     ``store`` is the state machine of ``consensus``, or one to which that passes its commands. With another store a
     warning is logged, and if ``consensus`` has no state machine the methods raise :class:`ConfigurationError`.

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.raft.core.messages import Message
     from orbit_net._cluster.raft.driver import Driver
+    from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
     from orbit_net.server import ServerStream
 
 
@@ -135,7 +136,7 @@ class PeerAuthenticator:
             if not (core.cluster_id.recognizes(number) or core.cluster_id.may_change_to(number) or core.config.trusted):
                 call.limit_messages(_SMALL)
 
-    def check(self, call: ServerStream[Any, Any], message: Message) -> Message | None:
+    def check(self, call: ServerStream[Any, Any], message: Message | ForwardRequest) -> Message | None:
         """Authenticate the call as the sender of ``message``, and return None if that succeeds.
 
         Without ``security``, some unverified peers get a normal Raft rejection: for them this returns a harmless
@@ -190,7 +191,7 @@ class PeerAuthenticator:
             if self.security.allow is None and name not in self.members:
                 self._warn_if_unlisted(name)
 
-    def _substitute(self, message: Message, *, known: bool) -> Message | None:
+    def _substitute(self, message: Message | ForwardRequest, *, known: bool) -> Message | None:
         """Return a substitute, certain to be rejected, for a candidate with an empty log or a stale leader."""
         assert self._driver is not None
         core = self._driver.core

@@ -14,10 +14,11 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.model.frozen import replacer
-from orbit_net._cluster.raft.consensus import RaftConsensus, wait_failed
+from orbit_net._cluster.raft.consensus import RaftConsensus, receive_forwarded, wait_failed
 from orbit_net._cluster.raft.convert import (
     append_from_proto,
     append_response_to_proto,
+    forward_from_proto,
     message_from_proto,
     snapshot_from_proto,
     vote_from_proto,
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from orbit_net.proto.orbit.consensus import (
         AppendEntriesRequestProto,
         AppendEntriesResponseProto,
+        ForwardRequestProto,
         PeerMessageProto,
         SnapshotChunkProto,
         VoteRequestProto,
@@ -129,6 +131,9 @@ class RaftService(RaftConsensusBase):
                 end_last(stream, tasks.cancel_scope.cancel)  # the other calls may be waiting for entries
                 tasks.start_soon(replies.send_all, stream)
                 async for proto in stream:
+                    if proto.forward_request is not None:
+                        await self._receive_forwarded(stream, proto.forward_request, replies)
+                        continue
                     message = message_from_proto(proto, self._node)
                     # Authenticate once: a stream carries the messages of one node.
                     if message.sender != sender:
@@ -162,6 +167,15 @@ class RaftService(RaftConsensusBase):
                 self._consensus.replies.detach(asking, replies)
         if refusal is not None:
             raise refusal
+
+    async def _receive_forwarded(
+        self, stream: ServerStream[Any, Any], proto: ForwardRequestProto, replies: ReplyQueue
+    ) -> None:
+        request = forward_from_proto(proto, self._node)
+        self._recognition.check(stream, request)
+        receive_forwarded(self._consensus, request, replies.put)
+        if stream.message_size > _LARGE:
+            await checkpoint()
 
     async def install_snapshot(self, requests: AsyncIterator[SnapshotChunkProto]) -> AppendEntriesResponseProto:
         """Receive a snapshot, and respond once it is installed."""

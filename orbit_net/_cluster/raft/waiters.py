@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._cluster.raft.core.messages import Context, Entry, ReadState
+    from orbit_net._cluster.raft.forwarding.core import ForwardingCore
 
 
 @set_module("orbit_net.raft")
@@ -89,6 +90,8 @@ class Waiters:
     def __init__(self) -> None:
         self.entries: dict[int, PendingRequest] = {}
         """The waiters of proposals, by log index."""
+        self.forwarded: ForwardingCore | None = None
+        """If set, it must get the outcome of every entry and snapshot, in order."""
         self._reads: dict[int, PendingRequest] = {}
         self._confirmed: list[tuple[int, int, PendingRequest]] = []
         self._tokens = 0
@@ -140,6 +143,8 @@ class Waiters:
 
     def done(self, entry: Entry, result: Any) -> None:
         """Give the proposer of an applied entry its result."""
+        if self.forwarded is not None:
+            self.forwarded.applied(entry, result, None)
         waiter = self.entries.pop(entry.index, None)
         if waiter is None:
             return
@@ -151,16 +156,20 @@ class Waiters:
 
     def failed(self, entry: Entry, error: Exception) -> bool:
         """Pass the state machine's exception to the proposer, and return whether one was waiting."""
-        waiter = self.entries.get(entry.index)
-        if waiter is None or waiter.term != entry.term:
-            self.done(entry, None)
-            return False
-        del self.entries[entry.index]
+        is_forwarded = self.forwarded is not None and self.forwarded.applied(entry, None, error)
+        waiter = self.entries.pop(entry.index, None)
+        if waiter is None:
+            return is_forwarded
+        if waiter.term != entry.term:
+            waiter.fail(ProposalDropped("the entry was overwritten by another leader"))
+            return is_forwarded
         waiter.fail(error)
         return True
 
     def skip_to(self, index: int, term: int) -> None:
         """Fail the proposals that a received snapshot covers, since it does not show whether they were committed."""
+        if self.forwarded is not None:
+            self.forwarded.restored(index, term)
         for place in [place for place in self.entries if place <= index]:
             self.entries.pop(place).fail(
                 OutcomeUnknown("the entry was replaced by a snapshot and may or may not be applied")

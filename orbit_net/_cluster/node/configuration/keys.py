@@ -140,6 +140,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "snapshot_threshold": (Count(), "entries after which the log is compacted"),
         "max_snapshot": (Bytes(), "maximum size of a snapshot received from another node"),
         "proposal_timeout": (_TIME, "default timeout of a proposal"),
+        "forward": (Flag(), "send the proposals and reads of `node.raft` to the leader"),
     },
     "transactions": {
         "timeout": (_TIME, "timeout of a transaction's prepare phase"),

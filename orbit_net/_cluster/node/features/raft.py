@@ -22,7 +22,7 @@ from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
-from orbit_net._cluster.raft.consensus import last_leader, leader_listeners, position, skip_member_check
+from orbit_net._cluster.raft.consensus import last_leader, leader_listeners, position, read_as_leader, skip_member_check
 from orbit_net._cluster.raft.state_machine import is_incremental
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
@@ -278,7 +278,7 @@ class RaftFeature(Feature):
         if not raft.is_leader():
             return None
         try:
-            await raft.read_index()
+            await read_as_leader(raft)
         except RaftError:
             return None
         status = raft.status()

@@ -11,6 +11,8 @@ from ...message_pool import default_message_pool
 __all__ = [
     "AppendEntriesRequestProto",
     "AppendEntriesResponseProto",
+    "ForwardRequestProto",
+    "ForwardResponseProto",
     "LogEntryProto",
     "PeerMessageProto",
     "SnapshotChunkProto",
@@ -97,6 +99,49 @@ class AppendEntriesResponseProto(
 
 
 @_pb.dataclass
+class ForwardRequestProto(_pb.Message, name="orbit.consensus.ForwardRequestProto", pool=default_message_pool):
+    """A member asks the leader to append commands, or for a read index. With neither, it asks whether it may forward."""
+
+    term: "int" = _pb.declare(1, "uint64")
+    """Only the leader of this term responds."""
+
+    member_id: "str" = _pb.declare(2, "string")
+    """The forwarding member."""
+
+    session: "int" = _pb.declare(3, "fixed64")
+    """A random number, which changes when the member restarts."""
+
+    number: "int" = _pb.declare(4, "uint64")
+    """Increases within a session. The leader appends commands only if it is higher than that of the last ones."""
+
+    entries: "list[LogEntryProto]" = _pb.declare(5, "message", repeated=True)
+    """The commands. Only `command` and `context` are read."""
+
+    read: "bool" = _pb.declare(6, "bool")
+    """True for a request for a read index."""
+
+
+@_pb.dataclass
+class ForwardResponseProto(_pb.Message, name="orbit.consensus.ForwardResponseProto", pool=default_message_pool):
+    """The response to a forwarded request."""
+
+    session: "int" = _pb.declare(1, "fixed64")
+    """The request's session."""
+
+    number: "int" = _pb.declare(2, "uint64")
+    """The request's number."""
+
+    indexes: "list[int]" = _pb.declare(3, "uint64", repeated=True)
+    """The log index of each command, or the read index; 0 for a rejection."""
+
+    errors: "dict[int, str]" = _pb.declare(4, "map", map_meta=("uint32", "string"))
+    """The reason for each rejection, by position in `indexes`. A rejection without one is temporary."""
+
+    refusal: "str" = _pb.declare(5, "string")
+    """Why the whole request was rejected; empty if it was not."""
+
+
+@_pb.dataclass
 class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=default_message_pool):
     """One entry of the log."""
 
@@ -137,11 +182,19 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
     append_request: "AppendEntriesRequestProto | None" = _pb.declare(3, "message", optional=True, group="message")
     append_response: "AppendEntriesResponseProto | None" = _pb.declare(4, "message", optional=True, group="message")
     timeout_now: "TimeoutNowProto | None" = _pb.declare(5, "message", optional=True, group="message")
+    forward_request: "ForwardRequestProto | None" = _pb.declare(100, "message", optional=True, group="message")
+    forward_response: "ForwardResponseProto | None" = _pb.declare(101, "message", optional=True, group="message")
 
     if typing.TYPE_CHECKING:
 
         def WhichOneof(self, oneof: typing.Literal["message"], /) -> typing.Literal[
-            "vote_request", "vote_response", "append_request", "append_response", "timeout_now"
+            "vote_request",
+            "vote_response",
+            "append_request",
+            "append_response",
+            "timeout_now",
+            "forward_request",
+            "forward_response",
         ] | None: ...
 
 
@@ -283,20 +336,30 @@ _pb.register_files(
         b"\x18g \x01(\x04R\x07context\x12\x16\x0a\x06hinted\x18h \x01(\x08R\x06hinted\x12\x15\x0a\x06log_id\x18i \x01("
         b"\x06R\x05logId\x12\x1a\x0a\x08newcomer\x18j \x01(\x08R\x08newcomer\"`\x0a\x0fTimeoutNowProto\x12\x12\x0a\x04"
         b"term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x1c\x0a\x09succe"
-        b"ssor\x18d \x01(\x09R\x09successor\"\xa2\x03\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01("
+        b"ssor\x18d \x01(\x09R\x09successor\"\xc7\x04\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01("
         b"\x0b2!.orbit.consensus.VoteRequestProtoH\x00R\x0bvoteRequest\x12I\x0a\x0dvote_response\x18\x02 \x01(\x0b2\"."
         b"orbit.consensus.VoteResponseProtoH\x00R\x0cvoteResponse\x12S\x0a\x0eappend_request\x18\x03 \x01(\x0b2*.orbit"
         b".consensus.AppendEntriesRequestProtoH\x00R\x0dappendRequest\x12V\x0a\x0fappend_response\x18\x04 \x01(\x0b2+."
         b"orbit.consensus.AppendEntriesResponseProtoH\x00R\x0eappendResponse\x12C\x0a\x0btimeout_now\x18\x05 \x01(\x0b"
-        b"2 .orbit.consensus.TimeoutNowProtoH\x00R\x0atimeoutNowB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkPro"
-        b"to\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId"
-        b"\x12\x18\x0a\x07context\x18\x03 \x01(\x04R\x07context\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIn"
-        b"dex\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08lastTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0a"
-        b"membership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestV"
-        b"ote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries"
-        b"\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08"
-        b"Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fI"
-        b"nstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b"
-        b"\x06proto3",
+        b"2 .orbit.consensus.TimeoutNowProtoH\x00R\x0atimeoutNow\x12O\x0a\x0fforward_request\x18d \x01(\x0b2$.orbit.co"
+        b"nsensus.ForwardRequestProtoH\x00R\x0eforwardRequest\x12R\x0a\x10forward_response\x18e \x01(\x0b2%.orbit.cons"
+        b"ensus.ForwardResponseProtoH\x00R\x0fforwardResponseB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto"
+        b"\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12"
+        b"\x18\x0a\x07context\x18\x03 \x01(\x04R\x07context\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex"
+        b"\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08lastTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amem"
+        b"bership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04t"
+        b"erm\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09member_id\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07sessio"
+        b"n\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18"
+        b"\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read"
+        b"\"\x82\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06n"
+        b"umber\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 \x03(\x04R\x07indexes\x12I\x0a\x06errors"
+        b"\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18"
+        b"\x05 \x01(\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a"
+        b"\x05value\x18\x02 \x01(\x09R\x05value:\x028\x012\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.o"
+        b"rbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit"
+        b".consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange"
+        b"\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSn"
+        b"apshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06prot"
+        b"o3",
     },
 )

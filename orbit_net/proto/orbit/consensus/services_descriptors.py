@@ -33,20 +33,30 @@ FILES: tuple[bytes, ...] = (
     b"\x18g \x01(\x04R\x07context\x12\x16\x0a\x06hinted\x18h \x01(\x08R\x06hinted\x12\x15\x0a\x06log_id\x18i \x01(\x06"
     b"R\x05logId\x12\x1a\x0a\x08newcomer\x18j \x01(\x08R\x08newcomer\"`\x0a\x0fTimeoutNowProto\x12\x12\x0a\x04term\x18"
     b"\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x1c\x0a\x09successor\x18d "
-    b"\x01(\x09R\x09successor\"\xa2\x03\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01(\x0b2!.orbit.con"
+    b"\x01(\x09R\x09successor\"\xc7\x04\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01(\x0b2!.orbit.con"
     b"sensus.VoteRequestProtoH\x00R\x0bvoteRequest\x12I\x0a\x0dvote_response\x18\x02 \x01(\x0b2\".orbit.consensus.Vote"
     b"ResponseProtoH\x00R\x0cvoteResponse\x12S\x0a\x0eappend_request\x18\x03 \x01(\x0b2*.orbit.consensus.AppendEntries"
     b"RequestProtoH\x00R\x0dappendRequest\x12V\x0a\x0fappend_response\x18\x04 \x01(\x0b2+.orbit.consensus.AppendEntrie"
     b"sResponseProtoH\x00R\x0eappendResponse\x12C\x0a\x0btimeout_now\x18\x05 \x01(\x0b2 .orbit.consensus.TimeoutNowPro"
-    b"toH\x00R\x0atimeoutNowB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto\x12\x12\x0a\x04term\x18\x01 \x01("
-    b"\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x18\x0a\x07context\x18\x03 \x01(\x04R"
-    b"\x07context\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04"
-    b"R\x08lastTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR"
-    b"\x04data2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit"
-    b".consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit"
-    b".consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.cons"
-    b"ensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit."
-    b"consensus.AppendEntriesResponseProto(\x01b\x06proto3",
+    b"toH\x00R\x0atimeoutNow\x12O\x0a\x0fforward_request\x18d \x01(\x0b2$.orbit.consensus.ForwardRequestProtoH\x00R"
+    b"\x0eforwardRequest\x12R\x0a\x10forward_response\x18e \x01(\x0b2%.orbit.consensus.ForwardResponseProtoH\x00R\x0ff"
+    b"orwardResponseB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R"
+    b"\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x18\x0a\x07context\x18\x03 \x01(\x04R\x07co"
+    b"ntext\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08l"
+    b"astTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04dat"
+    b"a\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09member_id"
+    b"\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18"
+    b"\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR\x07entries"
+    b"\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\x82\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18"
+    b"\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 "
+    b"\x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR"
+    b"\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18"
+    b"\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x012\x8c\x03\x0a\x0dRaftConsensus"
+    b"\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a"
+    b"\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto"
+    b"\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e"
+    b"\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto("
+    b"\x01b\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -113,6 +123,19 @@ COMMENTS: dict[str, str] = {
     'orbit.consensus.SnapshotChunkProto.last_term': 'The term of that entry.',
     'orbit.consensus.SnapshotChunkProto.membership': 'The members at that index, as JSON.',
     'orbit.consensus.SnapshotChunkProto.data': 'The next bytes of the state machine.',
+    'orbit.consensus.ForwardRequestProto': 'A member asks the leader to append commands, or for a read index. With neither, it asks whether it may forward.',
+    'orbit.consensus.ForwardRequestProto.term': 'Only the leader of this term responds.',
+    'orbit.consensus.ForwardRequestProto.member_id': 'The forwarding member.',
+    'orbit.consensus.ForwardRequestProto.session': 'A random number, which changes when the member restarts.',
+    'orbit.consensus.ForwardRequestProto.number': 'Increases within a session. The leader appends commands only if it is higher than that of the last ones.',
+    'orbit.consensus.ForwardRequestProto.entries': 'The commands. Only `command` and `context` are read.',
+    'orbit.consensus.ForwardRequestProto.read': 'True for a request for a read index.',
+    'orbit.consensus.ForwardResponseProto': 'The response to a forwarded request.',
+    'orbit.consensus.ForwardResponseProto.session': "The request's session.",
+    'orbit.consensus.ForwardResponseProto.number': "The request's number.",
+    'orbit.consensus.ForwardResponseProto.indexes': 'The log index of each command, or the read index; 0 for a rejection.',
+    'orbit.consensus.ForwardResponseProto.errors': 'The reason for each rejection, by position in `indexes`. A rejection without one is temporary.',
+    'orbit.consensus.ForwardResponseProto.refusal': 'Why the whole request was rejected; empty if it was not.',
     'orbit.consensus.RaftConsensus': 'The two calls of Raft (Ongaro and Ousterhout, figure 2).',
     'orbit.consensus.RaftConsensus.RequestVote': 'A candidate requests a vote.',
     'orbit.consensus.RaftConsensus.AppendEntries': 'The leader replicates entries, or sends none as a heartbeat.',
