@@ -43,6 +43,8 @@ _RETAINED_ACTORS: Final = 16_384
 
 UNDECIDED: Final = TransactionState(StateKind.PREPARING, "the program that sent the Prepare has not decided yet")
 NOT_COORDINATED: Final = TransactionState(StateKind.UNKNOWN, "the node's coordinator has not run this transaction")
+PARTLY_ABORTED: Final = TransactionState(StateKind.ABORTING, "the program has sent Abort to only some of the actors")
+"""Built-in participants abort on it. A program's own do not, because it may still send them Commit."""
 _COMMITTING: Final = TransactionState(StateKind.COMMITTING)
 _OVERDUE: Final = TransactionState(
     StateKind.UNKNOWN, "the program that sent the Prepare has sent no Commit or Abort within its timeout"
@@ -59,6 +61,8 @@ class _Record:
     deadline: float = -inf
     uncommitted: set[tuple[str, str]] | None = None
     """The names of the prepared actors to which no Commit has been sent, or None if they are not known."""
+    unaborted: set[tuple[str, str]] | None = None
+    """The names of the prepared actors to which no Abort has been sent, or None before the first Abort."""
 
 
 class ManualTransactions:
@@ -87,12 +91,16 @@ class ManualTransactions:
         if isinstance(message, Prepare):
             if record.uncommitted is not None:
                 record.uncommitted.update(_names(targets))
+            if record.unaborted is not None:
+                record.unaborted.update(_names(targets))
             record.state = UNDECIDED
             record.deadline = now + message.timeout
             if numbered := _with_key(targets, (Int32Key, Int64Key)):
                 self._add_numbered(identity, numbered)
             return targets
         if isinstance(message, Abort):
+            record.unaborted = record.unaborted or record.uncommitted or set()
+            record.unaborted.difference_update(_names(targets))
             record.uncommitted = None
         elif record.uncommitted:
             record.uncommitted.difference_update(_names(targets))
@@ -119,6 +127,8 @@ class ManualTransactions:
             return None
         if record.state is _COMMITTING and record.uncommitted != set():
             return _PARTLY_COMMITTED if now > record.deadline else UNDECIDED
+        if record.state.kind is StateKind.ABORTING and record.unaborted and now > record.deadline:
+            return PARTLY_ABORTED
         return _OVERDUE if record.state is UNDECIDED and now > record.deadline else record.state
 
     def __repr__(self) -> str:

@@ -64,7 +64,7 @@ class TransactionNode(Openable):
         security: Node authentication, with its own TLS settings. With a shared secret, also serve ``security.service``.
             With ``pool``, give that pool ``security.tls`` and ``security.prover(node_id)``.
         strict_placement: Refuse to open, with :class:`ConfigurationError`, if ``resolver`` places a stored state on
-            another node. By default that is logged as an error. See :func:`move_states`.
+            another node. By default only a static resolver is checked, and an error logged. See :func:`move_states`.
 
     Example::
 

@@ -127,7 +127,22 @@ async def test_added_node_is_refused_or_logged_with_the_remedy(tmp_path, caplog,
         await pay(tmp_path, "abc", accounts, strict_placement=True, **options)
     assert not errors(caplog)
     async with cluster(tmp_path, "abc", **options):
-        assert "move_states" in errors(caplog)[0]
+        assert any("move_states" in error for error in errors(caplog)) == (not options)
+
+
+@pytest.mark.parametrize("wrap", [TwoMethods, lambda resolver: resolver], ids=["own", "subclass"])
+async def test_resolver_that_assigns_on_lookup_is_not_called_by_default(tmp_path, wrap):
+    assigned = {}
+
+    class RoundRobin(StaticNodeResolver):
+        async def resolve_addressable(self, reference):
+            return assigned.setdefault(reference, (A, B)[len(assigned) % 2])
+
+    for _ in range(2):
+        async with node_in(tmp_path, "a", wrap(RoundRobin(map(entry, "ab")))) as node:
+            await write(node, NUMBERED[:2], manual=True)
+            await anyio.wait_all_tasks_blocked()
+    assert not assigned
 
 
 @pytest.mark.usefixtures("virtual_time")
@@ -148,7 +163,7 @@ async def test_one_misplaced_state_among_many_is_logged_once_when_a_node_is_adde
 @pytest.mark.parametrize(("added", "expected"), [("a", 0), ("ac", 1), ("", 1)])
 async def test_resolver_that_is_filled_later_is_judged_when_it_is_complete(caplog, added, expected):
     resolver = listing("b")
-    async with node_in(None, "a", TwoMethods(resolver), votes=await log_with(placed_on(A, "ab"))):
+    async with node_in(None, "a", resolver, votes=await log_with(placed_on(A, "ab"))):
         await anyio.sleep(5)
         for name in added:
             resolver.add(entry(name))

@@ -192,6 +192,80 @@ async def test_prepare_after_the_decision_prepares_nothing(earlier, vote):
         assert not table.held
 
 
+class SlowTable(Table):
+    """Its decisions are idempotent, but not safe beside each other."""
+
+    async def commit(self, transaction_id):
+        self._connect()
+        if transaction_id in self.held:
+            await anyio.sleep(3)
+            self.commits += 1
+            self.held.discard(transaction_id)
+
+    async def abort(self, transaction_id, reason):
+        self._connect()
+        await anyio.sleep(3)
+        self.held.discard(transaction_id)
+
+
+async def test_resent_commit_does_not_run_beside_the_retry_of_the_service():
+    table = SlowTable()
+    table.errors = [ConnectionError()]
+    async with serving(table, None) as service:
+        await send(service, Prepare(ID, ()))
+        await send(service, Commit(ID))
+        await anyio.sleep(2)
+        assert (await send(service, Commit(ID))).success
+        assert table.commits == 1
+
+
+@pytest.mark.parametrize("pause", [0, 2])
+@pytest.mark.parametrize("failures", [0, 1])
+async def test_manual_transaction_commits_when_it_is_retried_after_its_abort(failures, pause):
+    table, identity = SlowTable(), TransactionId.new(APP)
+    table.errors = [ConnectionError()] * failures
+    async with serving(table, None) as service:
+        await send(service, Prepare(identity, ()))
+        await send(service, Abort(identity))
+        await anyio.sleep(pause)
+        assert (await send(service, Prepare(identity, ()))).vote.kind is VoteKind.YES
+        await anyio.sleep(40)
+        await send(service, Commit(identity))
+        assert table.commits == 1
+
+
+async def test_late_prepare_of_an_aborted_manual_transaction_is_aborted_by_a_query():
+    table, identity = Table(), TransactionId.new(APP)
+    async with serving(table, Sender(TransactionState(StateKind.ABORTING))) as service:
+        await send(service, Abort(identity))
+        await send(service, Prepare(identity, (), 1))
+        await anyio.sleep(3)
+        assert not table.held
+
+
+async def test_manual_abort_of_one_participant_does_not_abort_another():
+    table, identity = Table(), TransactionId.new(APP)
+    async with running("app") as world, world.pool() as pool:
+        world.registry.add(LEDGER, table)
+        world.registry.add(SLOW, Table())
+        broadcast = world.nodes["app"].sender.broadcast_message
+        async with GrpcTransactionMessageSender(OWN, world.resolver, pool=pool) as sender, listening(world, sender):
+            await broadcast([LEDGER, SLOW], Prepare(identity, (), 1))
+            await broadcast([SLOW], Abort(identity))
+            await anyio.sleep(10)
+            await broadcast([LEDGER], Commit(identity))
+    assert table.commits == 1
+
+
+async def test_refused_prepare_is_not_in_doubt(caplog):
+    table, sender = Table(), Sender(LOST)
+    table.prepare = mock.AsyncMock(side_effect=TransactionRefused("sold out"))
+    async with serving(table, sender) as service:
+        await send(service, Prepare(TransactionId.new(APP), ()))
+        await anyio.sleep(60)
+        assert (service.in_doubt_transactions, sender.sent, warnings_in(caplog)) == ([], [], [])
+
+
 @pytest.mark.parametrize("decision", [Commit, Abort])
 async def test_failed_decision_is_retryable_unless_it_is_refused(decision):
     table, prepare = Table(), prepare_of({LEDGER: 1})

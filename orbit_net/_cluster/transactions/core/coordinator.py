@@ -374,7 +374,8 @@ class CoordinatorCore:
         early: CoordinatorEffects = Effects()
         while (due := self.due()) is not None and due <= now:
             _, _, transaction = heapq.heappop(self._timers)
-            if transaction.phase is Phase.PREPARING:
+            was_preparing = transaction.phase is Phase.PREPARING
+            if was_preparing:
                 early = early.then(self._count_early_votes(transaction, now))
                 if transaction.phase not in _UNDECIDED:
                     continue

@@ -1,8 +1,9 @@
 """Detects stored states that the resolver places on another node, where they would start from their initial state.
 
-A state is *misplaced* if some form of its key leads to another node, and none leads to this one. All states are checked
-in the background after the node opens, and whenever a static resolver gains a host. Two kinds of correct program have
-such states, and get no error:
+A state is *misplaced* if some form of its key leads to another node, and none leads to this one. A program's own
+resolver may assign a node on each lookup, so only the strict check calls one. With a static resolver, all states are
+checked in the background after the node opens, and whenever the resolver gains a host. Two kinds of correct program
+have misplaced states, and get no error:
 
 - One that fills its resolver after opening the node. So while the resolver does not list this node, a finding counts
   only after a delay. States without any owner are looked up again, with backoff.
@@ -20,7 +21,7 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeGuard
 
 import anyio
 import anyio.lowlevel
@@ -30,7 +31,7 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.transactions.placement.marks import PINNED, read_mark, write_mark
-from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, is_listed, owner_of
+from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
 from orbit_net.errors import ClusterError, ConfigurationError, StorageError
 from orbit_net.model import NodeStatus
 
@@ -46,10 +47,11 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.transactions")
 
+_STATIC_LOOKUPS: Final = (StaticNodeResolver.resolve_addressable, StaticNodeResolver.cached_owner)
 _FILL_TIME: Final = 10.0
 """Seconds that a program gets to start its server and list its node. Also the first delay of the backoff."""
 _MAX_QUEUED: Final = 10_000
-"""New states that wait for a slow resolver. Further ones are dropped: any one of them suffices to pin its type."""
+"""New states that wait for their lookup. Further ones are dropped: any one of them suffices to pin its type."""
 
 
 @dataclass(slots=True)
@@ -81,12 +83,12 @@ class PlacementCheck:
             raise ConfigurationError(self._describe(findings.misplaced))
 
     def start(self) -> None:
-        """Start the background check, unless an ``OrbitNode`` tracks the states."""
-        if not self._inventory.is_in_custody:
-            self._inventory.start_task(self._run)
+        """Start the background check of a static resolver, unless an ``OrbitNode`` tracks the states."""
+        if _is_static(self._resolver) and not self._inventory.is_in_custody:
+            self._inventory.start_task(self._run, self._resolver)
 
-    async def _run(self) -> None:
-        unsubscribe = self._subscribe()
+    async def _run(self, resolver: StaticNodeResolver) -> None:
+        unsubscribe = self._subscribe(resolver)
         self._inventory.watch_votes(self._on_vote)
         try:
             if (directory := self._inventory.directory) is not None:
@@ -94,16 +96,13 @@ class PlacementCheck:
                     stored = read_mark(directory / PINNED, list)  # a few bytes, read once
                     self._pinned = None if stored is None else set(map(str, stored))
                 self._inventory.start_task(self._record_pins, directory / PINNED)
-            misplaced = await self._wait_for_misplaced()
+            misplaced = await self._wait_for_misplaced(resolver)
             _log.error("the placement check of transaction states failed: %s", self._describe(misplaced))
         finally:
             unsubscribe()
 
-    def _subscribe(self) -> Callable[[], None]:
+    def _subscribe(self, resolver: StaticNodeResolver) -> Callable[[], None]:
         """Repeat the check when a static resolver gains a host. Returns a function that unsubscribes."""
-        resolver = self._resolver
-        if not isinstance(resolver, StaticNodeResolver):
-            return lambda: None
         call_soon = loop_caller()  # nodes on several threads may share the resolver
         hosts = _hosts(resolver)
 
@@ -126,7 +125,7 @@ class PlacementCheck:
             self._created.add(actor)
             self._has_created.set()
 
-    async def _wait_for_misplaced(self) -> dict[AddressableReference, NodeId]:
+    async def _wait_for_misplaced(self, resolver: StaticNodeResolver) -> dict[AddressableReference, NodeId]:
         """Check the states whenever the result may differ, until some are misplaced."""
         backoff = _FILL_TIME
         has_waited = False
@@ -136,7 +135,8 @@ class PlacementCheck:
             is_complete = False
             with suppress(ClusterError):  # transactions report an outage of the resolver
                 actors = self._inventory.actors()
-                if not actors or has_waited or await self._is_listed():
+                is_listed = any(node == self._node_id for node, _ in _hosts(resolver))
+                if not actors or has_waited or is_listed:
                     findings = await self._survey(actors)
                     if misplaced := self._without_pinned(findings.misplaced):
                         return misplaced
@@ -148,11 +148,6 @@ class PlacementCheck:
             has_waited = wait.cancelled_caught
             if has_waited:
                 backoff *= 2
-
-    async def _is_listed(self) -> bool:
-        if isinstance(self._resolver, StaticNodeResolver):  # an entry without actor types may be a placeholder
-            return any(node == self._node_id for node, _ in _hosts(self._resolver))
-        return await is_listed(self._resolver, self._node_id)
 
     def _without_pinned(self, misplaced: dict[AddressableReference, NodeId]) -> dict[AddressableReference, NodeId]:
         for actor in self._inventory.possibly_manual(misplaced):
@@ -216,6 +211,14 @@ class PlacementCheck:
             f"{quoted(str(actor))} on {owner}, where they would restart from their initial state. Stop all nodes. Then "
             "restore the previous list of nodes, or move the states with orbit_net.transactions.move_states()"
         )
+
+
+def _is_static(resolver: NodeResolver) -> TypeGuard[StaticNodeResolver]:
+    """Return whether a resolver's lookups are those of :class:`StaticNodeResolver`, which change nothing."""
+    return isinstance(resolver, StaticNodeResolver) and all(
+        getattr(method, "__func__", None) in _STATIC_LOOKUPS
+        for method in (resolver.resolve_addressable, resolver.cached_owner)
+    )
 
 
 def _hosts(resolver: StaticNodeResolver) -> set[tuple[NodeId, str]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
@@ -12,12 +12,8 @@ from orbit_net.errors import AddressableNotFound, ClusterError, OrbitError
 from orbit_net.model import AddressableReference, NodeId
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from orbit_net.directory import NodeResolver
 
-
-Subject = TypeVar("Subject")
 
 _TIMEOUT: Final = 30.0
 """Seconds for one lookup, as for the lookup of a message without a timeout."""
@@ -31,25 +27,18 @@ def forms(actor: AddressableReference) -> list[AddressableReference]:
 
 
 async def owner_of(resolver: NodeResolver, actor: AddressableReference) -> NodeId | None:
-    """Return an actor's node, or None if it has none. Raises :class:`ClusterError` in an outage of the resolver."""
-    owner = await _look_up(resolver.resolve_addressable, actor)
-    return owner if isinstance(owner, NodeId) else None
+    """Return an actor's node, or None if it has none. Raises :class:`ClusterError` in an outage of the resolver.
 
-
-async def is_listed(resolver: NodeResolver, node: NodeId) -> bool:
-    """Return whether the resolver has a node's address. Raises :class:`ClusterError` in an outage of the resolver."""
-    return await _look_up(resolver.resolve_node, node) is not None
-
-
-async def _look_up(query: Callable[[Subject], Awaitable[object]], subject: Subject) -> object:
-    """Return a lookup's result or None. Nothing is logged: a resolver may support only its program's type of key."""
+    Nothing is logged: a resolver may support only its program's type of key.
+    """
     try:
         with anyio.fail_after(_TIMEOUT):
-            return await query(subject)
+            owner: object = await resolver.resolve_addressable(actor)
     except AddressableNotFound:
         return None
     except BaseException as error:
         reraise_for_caller(error)
         if isinstance(error, OSError) or (isinstance(error, OrbitError) and error.retryable):
-            raise ClusterError(f"the resolver failed to look up {subject}: {type(error).__name__}") from error
+            raise ClusterError(f"the resolver failed to look up {actor}: {type(error).__name__}") from error
         return None
+    return owner if isinstance(owner, NodeId) else None

@@ -6,7 +6,8 @@ has not committed, so the participant's side must ask. Four rules ensure that ea
 1. A branch exists from the start of ``prepare``, because one that fails or is cancelled may have prepared all the same.
    It ends with a no vote, or with a decision that began while no ``prepare`` ran. So a decision never waits for a hung
    ``prepare``, and is executed again after it.
-2. Recent decisions are retained, and a Prepare that arrives after one does not reach the participant.
+2. Recent decisions are retained, and a Prepare that arrives after one does not reach the participant. But a program
+   may use the ID of a manual transaction again, so there each Prepare starts a new attempt.
 3. A branch is *due* for a query only after a fault: the Prepare's timeout has passed, or its connection has closed.
 4. Nothing here is durable. A *scan* of the program's database finds the branches of an earlier process, and those
    whose statement reached the database after their abort.
@@ -15,13 +16,14 @@ has not committed, so the participant's side must ask. Four rules ensure that ea
 from __future__ import annotations
 
 from collections import OrderedDict
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, TransactionVote
+from orbit_net._cluster.transactions.manual import PARTLY_ABORTED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -74,11 +76,17 @@ class Branch:
         return self.delay >= _MAX_DELAY
 
 
+def _is_manual(identity: TransactionId) -> bool:
+    return not (identity.log_id or identity.number)  # only a coordinator numbers its transactions
+
+
 def decision_of(identity: TransactionId, state: TransactionState) -> Decision | None:
     """Return the decision that a coordinator's response proves, or None."""
     if state in (PRESUMED_ABORTED, FORGOTTEN):
-        # Only a coordinator numbers its transactions. A manual one is in no log, and may still commit.
-        return Abort(identity, "presumed aborted") if identity.log_id or identity.number else None
+        # A manual transaction is in no log, and may still commit.
+        return None if _is_manual(identity) else Abort(identity, "presumed aborted")
+    if state == PARTLY_ABORTED:
+        return None
     if state.kind.commits:
         return Commit(identity)
     return Abort(identity, state.details or "aborted") if state.kind.aborts else None
@@ -100,7 +108,9 @@ class Branches:
         identity = message.transaction_id
         key = _fields(identity), name
         is_committed = self._committed.get(key)
-        if is_committed is False:
+        if not is_committed and _is_manual(identity):
+            self._begin_attempt(key)
+        elif is_committed is False:
             return TransactionVote.no("the transaction has been aborted")
         if is_committed and identity.log_id:
             return TransactionVote.yes()
@@ -118,6 +128,16 @@ class Branches:
         branch.preparing += 1
         return branch
 
+    def _begin_attempt(self, key: _Key) -> None:
+        """Keep the abort of a manual transaction's earlier attempt from undoing the next one."""
+        self._committed.pop(key, None)
+        branch = self.unfinished.get(key)
+        if branch is None:
+            return
+        branch.decision = None
+        if not branch.preparing:  # a query in flight holds the old object, so its response is ignored
+            self.unfinished[key] = replace(branch, deciding=0, was_scanned=False)
+
     def end_prepare(self, branch: Branch, *, voted_no: bool = False, cancelled: bool = False) -> Decision | None:
         """Record the end of ``prepare``. Return a decision that has overtaken it, which must be executed again."""
         branch.preparing -= 1
@@ -133,7 +153,7 @@ class Branches:
         return branch.decision
 
     def begin_decision(self, name: Name, decision: Decision) -> Branch | None:
-        """Record the start of ``commit`` or ``abort``. Return the branch that its success would end, if any."""
+        """Record the start of ``commit`` or ``abort``. Return its branch, if there is one."""
         identity = decision.transaction_id
         key = _fields(identity), name
         branch = self.unfinished.get(key)
@@ -144,15 +164,13 @@ class Branches:
         if branch is None:
             return None
         branch.decision = decision
-        if branch.preparing:
-            return None
         branch.deciding += 1
         return branch
 
-    def end_decision(self, branch: Branch, now: float, *, succeeded: bool) -> None:
-        """Record the end of ``commit`` or ``abort``. One that has failed is repeated when the branch is due."""
+    def end_decision(self, branch: Branch, now: float, *, is_final: bool) -> None:
+        """Record the end of ``commit`` or ``abort``. Unless it is final, it is repeated when the branch is due."""
         branch.deciding -= 1
-        if not succeeded:
+        if not is_final:
             branch.due = now + branch.delay
         elif branch.repeats and isinstance(branch.decision, Abort):
             branch.repeats -= 1

@@ -2,6 +2,9 @@
 
 A service is not opened or closed. So the background task, which exists only while a branch is unfinished, belongs to
 the ``recovering()`` block or to a server of the service. Without either, it belongs to the sender.
+
+An idempotent method need not be safe beside itself. So a decision that no request has asked for runs alone: it starts
+only while no method of its branch runs, and requests for that branch wait until it has ended.
 """
 
 from __future__ import annotations
@@ -87,6 +90,7 @@ class Recovery:
         self._owners: list[TaskOwner] = []
         self._watcher: TaskOwner | None = None
         self._is_scanning = False
+        self._executing: dict[tuple[TransactionId, Name], anyio.Event] = {}
         self._rounds: set[NodeId] = set()
         self._paused_until: BoundedDict[NodeId, float] = BoundedDict(_MAX_ROUNDS)
         self._logged = KeyedLogRateLimiter()
@@ -98,6 +102,8 @@ class Recovery:
         identity = message.transaction_id
         if type(participant) is DurableParticipant:
             return await participant.prepare(identity, message.operations, message.timeout)
+        if self._executing:
+            await self._wait_for_execution(identity, name)
         branch = self._branches.begin_prepare(name, message, anyio.current_time())
         if not isinstance(branch, Branch):
             return branch
@@ -113,7 +119,8 @@ class Recovery:
                 check_awaitable("prepare()", pending)
                 raise
         except BaseException as error:
-            decision = self._branches.end_prepare(branch, cancelled=not isinstance(error, Exception))
+            voted_no = isinstance(error, TransactionRefused)
+            decision = self._branches.end_prepare(branch, voted_no=voted_no, cancelled=not isinstance(error, Exception))
             if decision is not None and not isinstance(error, GeneratorExit):
                 await self._execute_shielded(branch, decision)
             raise
@@ -125,10 +132,20 @@ class Recovery:
 
     async def decide(self, participant: TransactionParticipant, name: Name, decision: Decision) -> None:
         """Commit or abort a participant. Its exceptions propagate."""
+        if self._executing:
+            await self._wait_for_execution(decision.transaction_id, name)
+        await self._decide(participant, name, decision)
+
+    async def _wait_for_execution(self, identity: TransactionId, name: Name) -> None:
+        while (ended := self._executing.get((identity, name))) is not None:
+            await ended.wait()
+
+    async def _decide(self, participant: TransactionParticipant, name: Name, decision: Decision) -> None:
         branch = None
         if type(participant) is not DurableParticipant:
             branch = self._branches.begin_decision(name, decision)
-        succeeded = False
+        overtakes_prepare = branch is not None and branch.preparing > 0
+        is_final = False
         try:
             if isinstance(decision, Commit):
                 pending = participant.commit(decision.transaction_id)
@@ -139,13 +156,13 @@ class Recovery:
             except TypeError:
                 check_awaitable("a participant's commit() and abort()", pending)
                 raise
-            succeeded = True
+            is_final = not overtakes_prepare
         except TransactionRefused:
             self._branches.refused(name, decision)
             raise
         finally:
             if branch is not None:
-                self._branches.end_decision(branch, anyio.current_time(), succeeded=succeeded)
+                self._branches.end_decision(branch, anyio.current_time(), is_final=is_final)
 
     # --- the operator ----------------------------------------------------------------------------
 
@@ -361,9 +378,16 @@ class Recovery:
 
     async def _execute(self, branch: Branch, decision: Decision) -> None:
         """Execute a decision for which no request waits. A failure is logged."""
+        key = branch.id, branch.name
+        if branch.deciding or key in self._executing:
+            return  # the branch becomes due again
         try:
-            with anyio.fail_after(_CALL_TIMEOUT):
-                await self.decide(self._participant(branch), branch.name, decision)
+            self._executing[key] = anyio.Event()
+            try:
+                with anyio.fail_after(_CALL_TIMEOUT):
+                    await self._decide(self._participant(branch), branch.name, decision)
+            finally:
+                self._executing.pop(key).set()
         except BaseException as error:  # noqa: BLE001 - a participant may raise anything
             reraise_for_caller(error)
             level = self._logged.level("decision", anyio.current_time(), logging.ERROR)
