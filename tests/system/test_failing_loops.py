@@ -229,10 +229,8 @@ async def grpcio_adapter(way, *, is_intercepted=False):
 @asynccontextmanager
 async def grpcio_channel(way):
     async with failing_channel(way) as inner, grpcio.wrap_channel(inner) as channel:
-        unary, chat = channel.unary_unary("/a.B/C"), channel.stream_stream("/a.B/C")
         await channel.close()
-        calls = {"new unary call": lambda: unary(b""), "new stream": lambda: chat().read()}
-        yield calls | methods("grpcio.Channel", channel, channel_ready=[], wait_for_state_change=[channel.get_state()])
+        yield methods("grpcio.Channel", channel, channel_ready=[], wait_for_state_change=[channel.get_state()])
 
 
 def directory(way):
@@ -361,6 +359,17 @@ async def raft_node(way):
         yield found | methods("KeyValue", values, compare_and_set=["k", 1, 2], delete=["k"], get=["k"], put=["k", 1])
 
 
+@asynccontextmanager
+async def forwarding_raft_node(way):
+    config = raft.RaftConfig(forward=True, proposal_timeout=1e-9, core=raft.CoreConfig(max_bytes=5))
+    async with raft.RaftConsensus(A, [A, B], config, storage=raft.MemoryStorage()) as node:
+        await node.start(raft.GrpcRaftTransport(A, {}))
+        if way == "closed":
+            await node.aclose()
+        found = methods("Raft", node, propose=[raft.UserCommand(1)], read_index=[])
+        yield found | {"too large": partial(node.propose, raft.UserCommand("too large"))}
+
+
 CHANNEL_WAYS = ["deadline", "backoff", "no backend", "rejected", "closed"]
 TABLE = {
     "channel": (native, CHANNEL_WAYS),
@@ -378,6 +387,7 @@ TABLE = {
     "sender": (sender, ["deadline", "breaker", "no backend", "closed"]),
     "transactions": (transaction_node, ["no backend", "closed"]),
     "raft transport": (raft_transport, ["no backend", "rejected", "closed"]),
+    "forwarding raft": (forwarding_raft_node, ["no leader", "closed"]),
     "raft": (raft_node, ["no leader", "not started", "closed"]),
 }
 

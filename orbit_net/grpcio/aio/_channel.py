@@ -6,14 +6,14 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
 from grpclib.const import Cardinality
 
 from orbit_net._base.aio.backend import any_loop_runs, current_backend, loop_caller
 from orbit_net._base.aio.closing import Caller, run_close
-from orbit_net._base.aio.failing_loops import checkpoint_failures, count_failure
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import exit_block
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._rpc.client.betterproto_compat import CallMaker
@@ -71,11 +71,7 @@ class _MultiCallable(Method):
 
     def _start(self, request: Any, timeout: Any, metadata: Any, credentials: Any, ready: Any, compression: Any) -> Any:
         if self._channel._closing:
-            if not count_failure():
-                _raise_closed()
-            # A loop of failures needs a checkpoint, so the call raises the error when it is awaited.
-            details = _interceptor.ClientCallDetails(self._method, None, None, None, None)
-            return self._intercepted([], _raise_closed, self._channel, details, request)
+            raise UsageError(_CLOSED)
         if credentials is not None and not (self._channel._local or self._channel._secure):
             raise UsageError("Call credentials are only valid on secure channels")
         if not self._interceptors:
@@ -381,10 +377,6 @@ class Channel(base.Channel, CallMaker):
 
     def __repr__(self) -> str:
         return f"<grpcio.aio.Channel of {self._native!r}>"
-
-
-def _raise_closed(*_: object) -> NoReturn:
-    raise UsageError(_CLOSED)
 
 
 def _channel(target: str, security: Security, options: Any, compression: Any, interceptors: Any) -> Channel:
