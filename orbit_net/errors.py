@@ -101,6 +101,7 @@ __all__ = [
     "RpcError",
     "SaveFailed",
     "SaveInDoubt",
+    "StateMachineFailed",
     "StorageCorrupted",
     "StorageDamaged",
     "StorageError",
@@ -432,6 +433,13 @@ class OutcomeUnknown(RaftError):
     """A Raft proposal was appended to the log, but it is unknown whether it will be committed.
 
     Read the state machine to find out before proposing the command again.
+    """
+
+
+class StateMachineFailed(RaftError):
+    """Raised by a Raft state machine's ``apply`` to stop its node, for example because its database is locked.
+
+    The command does not count as applied on this node, which applies it again after a restart.
     """
 
 

@@ -33,7 +33,7 @@ _SECTIONS = {
         "Messages and protocols": "CodecError *codeError MessageTypeError MetadataError *ProtocolError",
         "Actors": "ClusterError *NotFound LeaseExpired Overloaded Save*",
         "Two-phase commit": "TransactionError Transaction*",
-        "Raft and storage": "RaftError NotLeader ProposalDropped OutcomeUnknown Storage*",
+        "Raft and storage": "RaftError NotLeader ProposalDropped OutcomeUnknown StateMachineFailed Storage*",
     },
     "status": {_MAIN: "Status", "Conversions": "status_* STATUS_*"},
     "details": {_MAIN: "RichStatus StatusDetailsCodec", "Detail messages": "ErrorInfo *"},

@@ -5,11 +5,15 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
+from contextlib import closing
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from anyio.lowlevel import checkpoint
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.backend import clock
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import completed, is_written, not_run
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
@@ -17,10 +21,10 @@ from orbit_net._base.validation import shown
 from orbit_net._cluster.raft.commands import decode_command
 from orbit_net._cluster.raft.core.messages import Entry, Snapshot
 from orbit_net._cluster.raft.state_machine import is_incremental
-from orbit_net.errors import RaftError
+from orbit_net.errors import RaftError, StateMachineFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable, Iterator
+    from collections.abc import Callable, Generator, Iterable
 
     from orbit_net._cluster.raft.core.messages import Ready
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, StateMachine
@@ -31,6 +35,10 @@ _log = logging.getLogger("orbit_net.raft")
 
 _ENTRIES: Final = 1_000
 """Maximum entries per batch, so that other tasks can run between batches."""
+_SECONDS: Final = 0.01
+"""Time after which a batch ends: a fifth of the default heartbeat interval. It is measured on the event loop's clock,
+so that a simulation stays deterministic.
+"""
 _WORK: Final = 2_000
 """Maximum work units per batch, for a state machine that applies commands in steps. A unit is a few microseconds."""
 _REMINDER: Final = 3_600.0
@@ -44,11 +52,13 @@ class MachineFailed(RaftError):
 class Applier:
     """Applies entries and restores snapshots in log order, one batch per :meth:`work`, and resolves ``waiters``.
 
-    ``index`` is the last applied index.
+    ``index`` is the last applied index. ``wake`` is called when :meth:`work` can continue after a pause.
     """
 
-    def __init__(self, machine: AnyStateMachine, waiters: Waiters, index: int) -> None:
+    def __init__(self, machine: AnyStateMachine, waiters: Waiters, index: int, *, wake: Callable[[], None]) -> None:
         self.index = index
+        self.stopped = False
+        """Set when the node starts to close. No further entry is applied."""
         self.busy = False
         """Whether work is pending."""
         self.grown = 0
@@ -57,8 +67,11 @@ class Applier:
         """Called before the first command is applied that does not change the members."""
         self._machine = machine
         self._waiters = waiters
+        self._wake = wake
+        self._clock = clock()
+        self._pauses = 0
         self._queue: deque[Entry | Snapshot] = deque()
-        self._restoring: Iterator[None] | None = None
+        self._restoring: Generator[None, None, None] | None = None
         self._stepwise = _stepwise(machine)
         self._applying: Generator[int, None, Any] | None = None
         self._budget = 0
@@ -79,22 +92,48 @@ class Applier:
             self._waiters.read_confirmed(read, leader)
         self.busy = True
 
+    @property
+    def is_between_entries(self) -> bool:
+        """Whether the state is exactly that at ``index``, with no command or restore under way or interrupted."""
+        return self._applying is None and self._restoring is None and not self.stopped
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether entries wait to be applied."""
+        return bool(self._queue)
+
+    def pause(self) -> None:
+        """Leave the state unchanged until the matching :meth:`resume`. Reads up to ``index`` still complete."""
+        self._pauses += 1
+
+    def resume(self) -> None:
+        """End one :meth:`pause`."""
+        self._pauses -= 1
+        self.busy = True
+        self._wake()
+
     def work(self) -> None:
-        """Apply one batch. Raises :class:`MachineFailed` if a snapshot cannot be restored."""
+        """Apply one batch. Raises :class:`MachineFailed` or :class:`StateMachineFailed` if the node must stop."""
+        if self._pauses or self.stopped:
+            self.busy = False
+        else:
+            self._apply_batch()
+            self.busy = bool(self._queue)
+        if self._restoring is None:
+            self._waiters.applied(self.index)
+
+    def _apply_batch(self) -> None:
         self._budget = _WORK
+        end = self._clock() + _SECONDS
         for _ in range(min(_ENTRIES, len(self._queue))):
             first = self._queue[0]
-            if isinstance(first, Snapshot):
-                if not self._restore(first):
-                    return
-            else:
-                self._apply(first)
-                if self._applying is not None:
-                    break
+            is_done = self._restore(first) if isinstance(first, Snapshot) else self._apply(first)
+            if not is_done:
+                return
             self.index = first.index
             self._queue.popleft()
-        self._waiters.applied(self.index)
-        self.busy = bool(self._queue)
+            if self.stopped or self._clock() >= end:
+                return
 
     def _restore(self, snapshot: Snapshot) -> bool:
         """Run one restore step and return whether it was the last. A failure can leave the state inconsistent."""
@@ -113,10 +152,11 @@ class Applier:
         self._waiters.skip_to(snapshot.index, snapshot.term)
         return True
 
-    def _apply(self, entry: Entry) -> None:
-        """Apply one entry. An exception of the state machine is deterministic and goes to the proposer.
+    def _apply(self, entry: Entry) -> bool:
+        """Apply one entry, and return whether it is finished.
 
-        An exception that is not an :class:`Exception` is logged and passed on as a :class:`RaftError`.
+        An exception of the state machine is the command's result and goes to the proposer, unless it stops the node.
+        One that is not an :class:`Exception` is logged and passed on as a :class:`RaftError`.
         """
         if entry.term > self._waiters.term:
             self._waiters.reached(entry.index, entry.term)
@@ -127,19 +167,29 @@ class Applier:
                 notify()
             try:
                 result = self._execute(entry)
+            except StateMachineFailed as error:
+                self.stopped = True
+                error.add_note(f"Raft entry {entry.index} was not applied on this node")
+                raise
             except Exception as error:  # noqa: BLE001 - a state machine may raise anything
+                if self.stopped:  # apply() has closed its node
+                    _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
+                    return False
                 if not self._waiters.failed(entry, error):
                     self._log_raised(entry, error)
-                return
+                return True
             except BaseException as error:  # noqa: BLE001 - likewise
                 reraise_fatal(error)
                 _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
                 failure = RaftError(f"the state machine failed with {type(error).__name__}")
                 failure.__cause__ = error
                 self._waiters.failed(entry, failure)
-                return
-        if (entry.index in self._waiters.entries or self._waiters.forwarded is not None) and self._applying is None:
+                return True
+        if self._applying is not None:
+            return False
+        if entry.index in self._waiters.entries:
             self._waiters.done(entry, result)
+        return True
 
     def _log_raised(self, entry: Entry, error: Exception) -> None:
         """Log an exception that no proposer gets. This node cannot know whether the others have raised it too."""
@@ -149,7 +199,8 @@ class Applier:
             return
         _log.warning(
             "applying Raft entry %d raised %s. Unless every node raises it, this node's state now differs from theirs. "
-            "To refuse a command without this warning, return a value or raise GRPCError",
+            "To refuse a command without this warning, return a value or raise GRPCError. "
+            "To stop the node instead, raise StateMachineFailed",
             entry.index,
             type(error).__name__,
             exc_info=error,
@@ -200,12 +251,35 @@ def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, N
     return getattr(machine, "_apply_steps", None) if "_apply_steps" in getattr(owner, "__dict__", ()) else None
 
 
-def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Iterator[None]:
+def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None, None, None]:
     """Restore ``machine`` from snapshot data, yielding between steps."""
     if is_incremental(machine):
-        yield from machine.restore_pieces(iter(data))
-    else:
-        restore: Callable[[bytes], object] = cast("StateMachine", machine).restore
-        if not is_written(restore):
-            raise TypeError(f"{type(machine).__name__} lacks restore(data), so it cannot load its snapshot")
-        completed("restore()", restore(b"".join(data)))
+        steps: Any = machine.restore_pieces(iter(data))
+        if steps is not None:  # a plain method has restored in one step
+            yield from steps
+        return
+    restore: Callable[[bytes], object] = cast("StateMachine", machine).restore
+    if not is_written(restore):
+        raise TypeError(f"{type(machine).__name__} lacks restore(data), so it cannot load its snapshot")
+    completed("restore()", restore(b"".join(data)))
+
+
+async def restore_at_start(machine: AnyStateMachine, data: Iterable[bytes]) -> None:
+    """Restore ``machine`` on the event loop, and let other tasks run between batches of steps."""
+    now = clock()
+    end = now() + _SECONDS
+    try:
+        with closing(restoring(machine, data)) as steps:
+            for _ in steps:
+                if now() >= end:
+                    await checkpoint()
+                    end = now() + _SECONDS
+    except RuntimeError as error:
+        # Up to 0.8.0 this ran on a worker thread, where asyncio.run() and anyio.from_thread work. On the event loop
+        # they raise RuntimeError. A restore replaces the whole state, so it is safe to repeat.
+        await run_to_completion(lambda: deque(restoring(machine, data), maxlen=0))
+        _log.warning(
+            "the Raft state machine was restored on a worker thread, because on the event loop it raised %s. "
+            "A snapshot from the leader is restored only on the event loop, and would stop this node",
+            shown(error),
+        )

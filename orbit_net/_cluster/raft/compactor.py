@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from anyio import from_thread
+from anyio import current_time, from_thread
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.tasks import Signal
@@ -14,21 +14,25 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.core.messages import Snapshot
-from orbit_net._cluster.raft.state_machine import is_incremental
+from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage_writer import as_storage_error
+from orbit_net.errors import RaftError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from orbit_net._cluster.raft.applier import Applier
     from orbit_net._cluster.raft.core.raft import RaftCore
-    from orbit_net._cluster.raft.state_machine import AnyStateMachine, StateMachine
+    from orbit_net._cluster.raft.state_machine import AnyStateMachine
     from orbit_net._cluster.raft.storage.memory import Storage
 
 
 _log = logging.getLogger("orbit_net.raft")
 
-_PIECE: Final = 1_048_576
+_FIRST_PAUSE: Final = 0.5
+"""Seconds for which a snapshot may keep commands waiting: a tenth of the default proposal timeout. The limit doubles
+whenever it ends a snapshot, so that the log of a large state is still compacted.
+"""
 _ENTRY: Final = 200
 """Memory overhead of an entry in bytes, excluding its command."""
 _LARGE: Final = 67_108_864
@@ -63,7 +67,9 @@ class Compactor:
         self._grown = 0  # applier.grown at that attempt
         self.size = 0
         """Size of the last snapshot in bytes."""
-        self._started: tuple[Snapshot, _Pieces, int] | None = None
+        self._started: tuple[Snapshot, SnapshotReader, int] | None = None
+        self._started_at = 0.0
+        self._max_pause = _FIRST_PAUSE
         self.stopped = False
         self.keeps_whole_log = False
         """Set if the transport cannot carry snapshots, so that any member may need any entry."""
@@ -76,7 +82,9 @@ class Compactor:
         at = max(log.snapshot.index, self._at)
         since = applier.index - at
         size = applier.grown - self._grown + since * _ENTRY
-        if (since < self._threshold and size < _LARGE) or self._started is not None or applier.busy:
+        if (since < self._threshold and size < _LARGE) or self._started is not None:
+            return
+        if since <= 0 or not applier.is_between_entries:
             return
         if self.keeps_whole_log:
             self._warn_of_growth()
@@ -89,12 +97,17 @@ class Compactor:
         self._at, self._grown = applier.index, applier.grown
         term = log.term(applier.index)
         assert term is not None
-        pieces = self._pieces()
-        if pieces is not None:
-            # Keep half of the entries, so that a slightly lagging follower does not need a snapshot.
-            keep = since // 2
-            self._started = Snapshot(applier.index, term, log.membership_at(applier.index)), pieces, keep
-            self._work.set()
+        try:
+            reader = SnapshotReader(self._machine, applier)
+        except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
+            reraise_fatal(error)
+            self._log_failure(applier.index, error)
+            return
+        # Keep half of the entries, so that a slightly lagging follower does not need a snapshot.
+        keep = since // 2
+        self._started = Snapshot(applier.index, term, log.membership_at(applier.index)), reader, keep
+        self._started_at = current_time()
+        self._work.set()
 
     def _warn_of_growth(self) -> None:
         if not self._has_warned:
@@ -104,19 +117,6 @@ class Compactor:
                 "snapshots. Use a transport with run() and send(), such as GrpcRaftTransport",
                 self._core.id,
             )
-
-    def _pieces(self) -> _Pieces | None:
-        try:
-            if is_incremental(self._machine):
-                return _Pieces(self, iter(self._machine.snapshot_pieces()))
-            data: Any = cast("StateMachine", self._machine).snapshot()
-            if not isinstance(data, bytes):
-                raise TypeError(f"snapshot() must return bytes, not {type(data).__name__}")
-        except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
-            reraise_fatal(error)
-            self._log_failure(self._at, error)
-            return None
-        return _Pieces(self, (data[at : at + _PIECE] for at in range(0, len(data), _PIECE)))
 
     def _log_failure(self, index: int, error: BaseException) -> None:
         """Log a failed snapshot. No data is lost; the log only stays longer."""
@@ -129,8 +129,9 @@ class Compactor:
         while True:
             while self._started is None:
                 await self._work.wait()
-            snapshot, pieces, keep = self._started
-            raised = await self._store(snapshot, pieces, snapshot.index - keep)
+            snapshot, reader, keep = self._started
+            raised = await self._store(snapshot, reader, snapshot.index - keep)
+            reader.close()
             if isinstance(raised, _NotTaken):
                 if raised.__cause__ is not None:
                     self._log_failure(snapshot.index, raised.__cause__)
@@ -141,18 +142,46 @@ class Compactor:
                 self._compact(keep)
             self._started = None
 
-    async def _store(self, snapshot: Snapshot, pieces: _Pieces, first: int) -> BaseException | None:
+    async def _store(self, snapshot: Snapshot, reader: SnapshotReader, first: int) -> BaseException | None:
         if self._storage.blocking:
-            drawn = replace(snapshot, data=pieces.from_thread())
+            drawn = replace(snapshot, data=self._draw_from_thread(reader))
             return await run_to_completion(raised_by, lambda: self._storage.compact(drawn, first))
         data = []
         try:
-            while (piece := pieces.draw()) is not None:
+            while (piece := self._draw(reader)) is not None:
                 data.append(piece)
                 await checkpoint()
         except _NotTaken as error:
             return error
         return raised_by(lambda: self._storage.compact(replace(snapshot, data=data), first))
+
+    def _draw(self, reader: SnapshotReader) -> bytes | None:
+        """Return the next piece, or None at the end. Raises :class:`_NotTaken`."""
+        if self.stopped:
+            raise _NotTaken
+        try:
+            piece = next(reader, None)
+        except BaseException as error:
+            reraise_fatal(error)
+            raise _NotTaken from error
+        if piece is None:
+            self.size = reader.size
+        elif reader.pauses_applier and self._applier.has_backlog:
+            self._limit_pause()
+        return piece
+
+    def _draw_from_thread(self, reader: SnapshotReader) -> Iterator[bytes]:
+        while (piece := from_thread.run_sync(self._draw, reader)) is not None:
+            yield piece
+
+    def _limit_pause(self) -> None:
+        limit = self._max_pause
+        if current_time() - self._started_at > limit:
+            self._max_pause *= 2
+            raise _NotTaken from RaftError(
+                f"snapshot_pieces() is a generator, so commands wait for it, and it took over {limit:g} s; the next "
+                "attempt gets twice as long. Make it a plain method that freezes the state and returns an iterator"
+            )
 
     def _compact(self, keep: int) -> None:
         stored = self._storage.snapshot
@@ -166,38 +195,10 @@ class Compactor:
     def stop(self) -> None:
         """Abandon the snapshot in progress, so that a large state does not delay shutdown."""
         self.stopped = True
+        if self._started is not None:
+            _, reader, _ = self._started
+            reader.close()
 
 
 class _NotTaken(Exception):
     """The snapshot was abandoned. If the state machine raised an exception, that is the cause."""
-
-
-class _Pieces:
-    """The chunks of a snapshot, read from the state machine one at a time on the event loop."""
-
-    def __init__(self, owner: Compactor, pieces: Iterator[bytes]) -> None:
-        self._owner = owner
-        self._pieces = pieces
-        self._size = 0
-
-    def draw(self) -> bytes | None:
-        """Return the next chunk, or None at the end. Raises :class:`_NotTaken`."""
-        if self._owner.stopped:
-            raise _NotTaken
-        try:
-            piece: Any = next(self._pieces, None)
-            if piece is not None and not isinstance(piece, bytes):
-                raise TypeError(f"snapshot_pieces() must yield bytes, not {type(piece).__name__}")
-        except BaseException as error:
-            reraise_fatal(error)
-            raise _NotTaken from error
-        if piece is None:
-            self._owner.size = self._size
-            return None
-        self._size += len(piece)
-        return piece
-
-    def from_thread(self) -> Iterator[bytes]:
-        """Iterate over the chunks from a worker thread."""
-        while (piece := from_thread.run_sync(self.draw)) is not None:
-            yield piece

@@ -23,7 +23,7 @@ from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
-from orbit_net._cluster.raft.applier import restoring
+from orbit_net._cluster.raft.applier import restore_at_start
 from orbit_net._cluster.raft.basic_messages import completed_request
 from orbit_net._cluster.raft.call_sender import CallSender, has_only_calls
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
@@ -40,7 +40,7 @@ from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
-from orbit_net._cluster.raft.state_machine import NoStateMachine, why_unusable
+from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental, why_unusable
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
@@ -70,11 +70,10 @@ _log: Final = logging.getLogger("orbit_net.raft")
 
 def recover(
     node: str, first: Membership, storage: Storage, machine: AnyStateMachine, *, config: CoreConfig, random: Random
-) -> RaftCore:
-    """Load ``storage``, restore ``machine`` from its snapshot, and return the core. Blocks.
+) -> tuple[RaftCore, Iterable[bytes] | None]:
+    """Load ``storage``, and return the core and the data to restore ``machine`` from, if there is a snapshot. Blocks.
 
-    ``first`` is the initial membership, used only if the storage has none. Raises :class:`StorageError`, or the state
-    machine's exception.
+    ``first`` is the initial membership, used only if the storage has none. Raises :class:`StorageError`.
     """
     stored = storage.load()
     snapshot, hard_state = stored.snapshot, stored.hard_state
@@ -89,12 +88,12 @@ def recover(
         # A crash has interrupted that write after the hard state.
         snapshot = Snapshot(membership=first)
         persist(storage, None, snapshot, ())
+    data = None
     if snapshot.index:
-        for _ in restoring(machine, snapshot.data):
-            pass
-    return RaftCore(
-        node, RaftLog(snapshot, stored.entries, log_id=stored.log_id), hard_state, config=config, random=random
-    )
+        # What is needed in one piece is read here, off the event loop.
+        data = snapshot.data if is_incremental(machine) else [b"".join(snapshot.data)]
+    log = RaftLog(snapshot, stored.entries, log_id=stored.log_id)
+    return RaftCore(node, log, hard_state, config=config, random=random), data
 
 
 def _check_members(node_id: NodeId, cluster_nodes: Any) -> None:
@@ -216,6 +215,15 @@ class RaftConsensus(Openable):
         await self._tasks.open()
         return self
 
+    def close(self) -> None:
+        """Start closing the node from synchronous code or another thread. No further command is applied.
+
+        Does not wait. Errors are logged, and :meth:`aclose` waits for completion.
+        """
+        if self._driver is not None:
+            self._driver.stop_applying()
+        super().close()
+
     async def aclose(self) -> None:
         """Stop the node, fail all waiting calls, and close the storage.
 
@@ -251,7 +259,9 @@ class RaftConsensus(Openable):
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
         load = partial(recover, config=config, random=self._random)
         storage = adapted(self.storage)
-        core = await run_to_completion(load, str(self.node_id), self._first, storage, self._state_machine)
+        core, data = await run_to_completion(load, str(self.node_id), self._first, storage, self._state_machine)
+        if data is not None:
+            await restore_at_start(self._state_machine, data)
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         self._forward_intake = ForwardIntake(self._driver)
@@ -308,6 +318,7 @@ class RaftConsensus(Openable):
 
         Raises:
             StorageError: The storage failed.
+            StateMachineFailed: The state machine's ``apply`` raised it.
             RaftError: The state machine could not restore a snapshot, or the other members have a different cluster ID.
             ConfigurationError: The node was not started.
         """
@@ -400,7 +411,8 @@ class RaftConsensus(Openable):
 
     def status(self) -> CoreStatus:
         """Return this node's role, term, log indexes and membership, and on a leader each follower's match index."""
-        return self._started().core.status()
+        driver = self._started()
+        return replace(driver.core.status(), applied=driver.applied)
 
     @property
     def logless(self) -> frozenset[str]:
@@ -754,6 +766,15 @@ def receive_forwarded(consensus: RaftConsensus, request: ForwardRequest, reply: 
     intake = consensus._forward_intake  # noqa: SLF001
     if intake is not None:
         intake.receive(request, reply)
+
+
+async def take_snapshot(consensus: RaftConsensus) -> tuple[int, Iterable[bytes]]:
+    """Return the applied index and the state at that index. Raises like ``wait_leader``, or as the state machine."""
+    driver = consensus._running()  # noqa: SLF001
+    while not driver.can_snapshot():
+        await wait_until(consensus, driver.can_snapshot)
+    reader = driver.read_snapshot()
+    return reader.index, await reader.detach()
 
 
 def announce_commit(consensus: RaftConsensus) -> None:

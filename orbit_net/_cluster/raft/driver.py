@@ -18,6 +18,7 @@ from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
+from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
 from orbit_net._cluster.raft.storage_writer import StorageWriter
@@ -28,6 +29,7 @@ from orbit_net.errors import (
     OutcomeUnknown,
     ProposalDropped,
     RaftError,
+    StateMachineFailed,
     StorageError,
 )
 from orbit_net.net import Timers
@@ -78,8 +80,9 @@ class Driver:
         self.timers = Timers()
         """The deadlines of the waiters."""
         self._storage = storage
+        self._machine = state_machine
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
-        self._applier = Applier(state_machine, self.waiters, core.log.applied)
+        self._applier = Applier(state_machine, self.waiters, core.log.applied, wake=self._ask_turn)
         self._compactor = Compactor(
             core, storage, state_machine, self._applier, threshold=config.snapshot_threshold, failed=self._fail
         )
@@ -240,6 +243,18 @@ class Driver:
         """Take no snapshots."""
         self._compactor.keeps_whole_log = True
 
+    def stop_applying(self) -> None:
+        """Apply no further entry and start no snapshot. Safe to call from any thread, and from ``apply``."""
+        self._applier.stopped = True
+
+    def can_snapshot(self) -> bool:
+        """Return whether :meth:`read_snapshot` may be called now."""
+        return self._applier.is_between_entries
+
+    def read_snapshot(self) -> SnapshotReader:
+        """Start a snapshot of the state machine at the applied index."""
+        return SnapshotReader(self._machine, self._applier)
+
     def forget(self, waiter: PendingRequest) -> None:
         """Drop the waiter of an abandoned proposal. The proposal may still be applied."""
         self.waiters.forget(waiter)
@@ -255,11 +270,15 @@ class Driver:
         """Fail all waiters: queued requests as dropped, appended ones with an unknown outcome."""
         self.stopped = True
         self._messages = deque(maxlen=0)  # peers may keep sending
+        failure, reason = self.failure, "the Raft node has stopped"
+        if isinstance(failure, StateMachineFailed):
+            # A proposer would take it for its command's result, although other nodes may apply the command.
+            failure, reason = None, f"{reason}: its state machine has failed"
         requests, self._requests = self._requests, deque()
         for _, waiter in requests:
             if waiter is not None and not waiter.done:
-                waiter.fail(self.failure or ProposalDropped("the Raft node has stopped"))
-        self.waiters.fail_all(self.failure or OutcomeUnknown("the Raft node has stopped"))
+                waiter.fail(failure or ProposalDropped(reason))
+        self.waiters.fail_all(failure or OutcomeUnknown(reason))
 
     # --- turns -----------------------------------------------------------------------------------
 
@@ -371,7 +390,7 @@ class Driver:
 
     def _fail(self, error: Exception) -> None:
         _log.error("%r is stopping after an error: %s", self.core, error, exc_info=error)
-        if not isinstance(error, (StorageError, InternalError, MachineFailed)):
+        if not isinstance(error, (StorageError, InternalError, MachineFailed, StateMachineFailed)):
             unexpected = InternalError(f"Raft failed with {type(error).__name__}")
             unexpected.__cause__ = error
             error = unexpected

@@ -31,6 +31,7 @@ class StateMachine(Protocol):
         """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
 
         A node without that proposer logs the exception as a warning, unless it is a ``GRPCError``.
+        :class:`~orbit_net.errors.StateMachineFailed` is not a result: it stops this node before the command.
 
         A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
         :class:`RaftError`.
@@ -60,7 +61,11 @@ class IncrementalStateMachine(Protocol):
         ...
 
     def snapshot_pieces(self) -> Iterator[bytes]:
-        """Return the current state in chunks of about 1 MB. Commands continue to be applied during the iteration."""
+        """Return the current state in chunks of about 1 MB.
+
+        A plain method must freeze the state before it returns, because commands are applied during the iteration. If
+        the method is a generator, commands wait until it has ended.
+        """
         ...
 
     def restore_pieces(self, pieces: Iterator[bytes]) -> Iterator[None]:

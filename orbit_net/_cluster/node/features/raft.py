@@ -8,7 +8,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
@@ -22,8 +22,14 @@ from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
-from orbit_net._cluster.raft.consensus import last_leader, leader_listeners, position, read_as_leader, skip_member_check
-from orbit_net._cluster.raft.state_machine import is_incremental
+from orbit_net._cluster.raft.consensus import (
+    last_leader,
+    leader_listeners,
+    position,
+    read_as_leader,
+    skip_member_check,
+    take_snapshot,
+)
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId, NodeStatus
@@ -40,7 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.readiness import Readiness
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import GetReportResponse
-    from orbit_net.raft import StateMachine, Storage
+    from orbit_net.raft import Storage
 
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -274,16 +280,16 @@ class RaftFeature(Feature):
 
     async def snapshot(self) -> tuple[SnapshotHead, Iterable[bytes]] | None:
         """Return a linearizable snapshot of the state machine, if this node is the leader."""
-        raft, machine = self.raft, self.machine
+        raft = self.raft
         if not raft.is_leader():
             return None
         try:
             await read_as_leader(raft)
         except RaftError:
             return None
-        status = raft.status()
-        pieces = machine.snapshot_pieces() if is_incremental(machine) else [cast("StateMachine", machine).snapshot()]
-        return SnapshotHead(index=status.applied, term=status.term, keyspace=self._keyspace is not None), pieces
+        term = raft.get_current_term()
+        index, pieces = await take_snapshot(raft)
+        return SnapshotHead(index=index, term=term, keyspace=self._keyspace is not None), pieces
 
     # --- shutdown --------------------------------------------------------------------------------
 
