@@ -187,7 +187,7 @@ class Applier:
                 return True
         if self._applying is not None:
             return False
-        if entry.index in self._waiters.entries:
+        if entry.index in self._waiters.entries or self._waiters.forwarded is not None:
             self._waiters.done(entry, result)
         return True
 
