@@ -127,7 +127,7 @@ class ManualTransactions:
             return None
         if record.state is _COMMITTING and record.uncommitted != set():
             return _PARTLY_COMMITTED if now > record.deadline else UNDECIDED
-        if record.state.kind is StateKind.ABORTING and record.unaborted and now > record.deadline:
+        if record.state.kind is StateKind.ABORTING and record.unaborted:
             return PARTLY_ABORTED
         return _OVERDUE if record.state is UNDECIDED and now > record.deadline else record.state
 

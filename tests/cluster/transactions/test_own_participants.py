@@ -243,14 +243,16 @@ async def test_late_prepare_of_an_aborted_manual_transaction_is_aborted_by_a_que
         assert not table.held
 
 
-async def test_manual_abort_of_one_participant_does_not_abort_another():
+@pytest.mark.parametrize("later_timeout", [1, 60])
+async def test_manual_abort_of_one_participant_does_not_abort_another(later_timeout):
     table, identity = Table(), TransactionId.new(APP)
     async with running("app") as world, world.pool() as pool:
         world.registry.add(LEDGER, table)
         world.registry.add(SLOW, Table())
         broadcast = world.nodes["app"].sender.broadcast_message
         async with GrpcTransactionMessageSender(OWN, world.resolver, pool=pool) as sender, listening(world, sender):
-            await broadcast([LEDGER, SLOW], Prepare(identity, (), 1))
+            await broadcast([LEDGER], Prepare(identity, (), 1))
+            await broadcast([SLOW], Prepare(identity, (), later_timeout))
             await broadcast([SLOW], Abort(identity))
             await anyio.sleep(10)
             await broadcast([LEDGER], Commit(identity))
