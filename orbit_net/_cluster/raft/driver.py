@@ -18,10 +18,12 @@ from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
+from orbit_net._cluster.raft.core.raft import miss_ticks
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
 from orbit_net._cluster.raft.storage_writer import StorageWriter
+from orbit_net._cluster.raft.ticker import Ticker
 from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import (
     ConfigurationError,
@@ -93,7 +95,7 @@ class Driver:
         self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
         self._committed: EntryId | None = None
         """An entry that is known to be committed, until this node's log has committed it too."""
-        self._tick_due = False
+        self._ticker = Ticker(config.tick, self._ask_turn)
         self._turn_due = False
         self._refused = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
@@ -298,7 +300,7 @@ class Driver:
             self.stop()
 
     def _start(self, tasks: Tasks) -> None:
-        tasks.start_soon(self._guard, self._tick)
+        tasks.start_soon(self._guard, self._ticker.run)
         tasks.start_soon(self._guard, self.timers.run)
         tasks.start_soon(self._guard, self._compactor.run)
         if self._writer.blocking:
@@ -309,17 +311,6 @@ class Driver:
             await work()
         except Exception as error:  # noqa: BLE001 - as in a turn
             self._fail(error)
-
-    async def _tick(self) -> None:
-        """Tick at a steady rate. Missed ticks are skipped, so that a local pause does not trigger an election."""
-        due = anyio.current_time()
-        while True:
-            due = max(due + self._config.tick, anyio.current_time())
-            await anyio.sleep_until(due)
-            self._tick_due = True
-            # Run the turn here unless one is already scheduled, so that an idle node wakes only one task per tick.
-            if not (self._turn_due or self.stopped):
-                self._turn()
 
     def _ask_turn(self) -> None:
         self._turn_due = True
@@ -336,9 +327,14 @@ class Driver:
     def _turn(self) -> None:
         try:
             self.turns += 1
-            if self._tick_due or self.core.config.lease_reads:
+            elapsed = self._ticker.take()
+            if elapsed or self.core.config.lease_reads:
                 # Another leader may have been elected during a pause, so the lease ages by the clock, not by ticks.
                 self.core.now = anyio.current_time() / self._config.tick
+            if elapsed:
+                for _ in range(elapsed.passed):
+                    self.core.tick(self.core.now)
+                miss_ticks(self.core, elapsed.missed)
             self._writer.finish()
             # Messages before the tick: a heartbeat that has already arrived must prevent the election.
             messages, self._messages = self._messages, deque()
@@ -347,24 +343,27 @@ class Driver:
             if self._committed is not None:
                 self._commit_learned(self._committed)
             self._run_requests()
-            ticks, self._tick_due = self._tick_due, False
-            if ticks:
+            if elapsed and elapsed.is_due:
                 self.core.tick(self.core.now)
             while self.core.has_ready:
                 self._execute(self.core.ready())
             if self._applier.busy:
-                self._applier.work()
-                if self._applier.busy:
-                    self._ask_turn()
-                if observed.raft is not None:
-                    self._reporting().applied(self._applier.index, self.core.log.commit)
-            if ticks:
+                self._apply()
+            if elapsed:
                 self._compactor.look()
+            self._ticker.plan(1)
             self._changed()
             if self.core.rejected_messages.count != self._refused:
                 self._log_rejections()
         except Exception as error:  # noqa: BLE001 - stops this node, not the application
             self._fail(error)
+
+    def _apply(self) -> None:
+        self._applier.work()
+        if self._applier.busy:
+            self._ask_turn()
+        if observed.raft is not None:
+            self._reporting().applied(self._applier.index, self.core.log.commit)
 
     def _log_rejections(self) -> None:
         rejected_messages = self.core.rejected_messages

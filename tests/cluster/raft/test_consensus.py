@@ -324,7 +324,7 @@ class OldPeer(RaftConsensusBase):
         assert not request.packed_entries
         self.term = max(self.term, request.term)
         fits = request.prev_log_index <= len(self.log)
-        if fits:
+        if fits and request.entries:  # a heartbeat removes nothing (§5.3)
             self.log[request.prev_log_index :] = request.entries
         return AppendEntriesResponseProto(
             term=self.term, success=fits, follower_id=self.name, last_log_index=len(self.log)

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from orbit_net._cluster.raft.core.log import EntryId, commit_matching
+from orbit_net._cluster.raft.core.raft import miss_ticks
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
@@ -1453,3 +1454,35 @@ def test_delayed_rejection_of_a_heartbeat_from_an_earlier_term_confirms_no_read(
     leader.read_index(1)
     net.settle()
     assert net.nodes["a"].reads == []
+
+
+# --- timers --------------------------------------------------------------------------------------
+
+
+def test_missed_ticks_bring_a_heartbeat_but_no_election():
+    net = Net()
+    net.elect()
+    net.log.clear()
+    for name in "abc":
+        miss_ticks(net[name], 1_000)
+    net.tick()
+    assert len(net.sent(AppendEntriesRequest)) == 2
+    assert not net.sent(VoteRequest)
+
+
+@pytest.mark.parametrize("gap", [0, CONFIG.election_ticks])
+def test_stretched_timeouts_last_only_while_contact_has_gaps(gap):
+    net = Net()
+    net.elect()
+    net.tick(50)
+    for name in "abc":
+        net[name]._timer.measure(1)
+        net[name]._timer.restart()
+    for _ in range(4):
+        net.isolate("a")
+        net.tick(gap)
+        net.heal()
+        net.tick(40)
+    net.isolate("a")
+    net.tick(2 * CONFIG.election_ticks)
+    assert [net[name].leader == "a" for name in "abc"] == [bool(gap)] * 3
