@@ -3,6 +3,7 @@
 import itertools
 import json
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import anyio
 import pytest
@@ -11,7 +12,7 @@ from grpclib.const import Status
 from orbit_net._rpc.http2 import ServerKeepaliveSettings
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import InvocationFailed, ProposalDropped, RpcError
+from orbit_net.errors import InvocationFailed, NotLeader, ProposalDropped, RpcError
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
 from orbit_net.messaging import ActorNode, LinkSettings, OrbitConnectionService
 from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo
@@ -408,6 +409,18 @@ async def test_tonic_node_without_a_durable_raft_log_does_not_count_towards_the_
         assert not consensus.is_leader()
         with pytest.raises(ProposalDropped, match=str(THERE)):
             await cluster["a"].kv.put("x", 1)
+
+
+@pytest.mark.parametrize("is_trusted", [False, True])
+async def test_forwarding_to_a_tonic_leader_gives_not_leader_with_the_reason(is_trusted):
+    config = replace(CONFIG, forward=True, trusted=[THERE] if is_trusted else [])
+    async with mixed("a", config) as (cluster, _):
+        node = cluster["a"]
+        await tonic("append", node.address, term=3, leader=str(THERE))
+        for call in (node.kv.put("x", 1), node.kv.get("x")):
+            with pytest.raises(NotLeader, match="Orbit-RS") as caught:
+                await call
+            assert caught.value.leader_id == THERE
 
 
 # --- zstd ----------------------------------------------------------------------------------------

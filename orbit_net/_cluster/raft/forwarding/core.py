@@ -84,6 +84,7 @@ class ForwardingCore:
         self._confirmed_reads: dict[PendingRequest, int] = {}
         self._handshake: _Batch | None = None
         self._accepted_term = 0  # the term whose leader has accepted the handshake
+        self._membership_index = 0
         self._paused_until = -inf
         self._failure = ""
         self._applied = raft.log.applied
@@ -173,6 +174,8 @@ class ForwardingCore:
         is_following = raft.log.last_term == raft.term or raft.leader in raft.config.trusted
         if raft.leader is None or not is_following or now < self._paused_until:
             return []
+        if self._membership_index != raft.log.membership_index:  # this node may have been removed
+            self._membership_index, self._accepted_term = raft.log.membership_index, 0
         if raft.leader != raft.id and self._accepted_term != raft.term:
             if self._handshake is None or self._handshake.request.term != raft.term:
                 self._handshake = _Batch(self._new_request(), {})
@@ -276,6 +279,8 @@ class ForwardingCore:
                 batch.due = -inf
         if is_refusal:
             self._reject_unsent(reason)
+            for call in list(_calls(self._sent)):
+                self._fail(call, OutcomeUnknown(f"forwarding failed after the command was sent: {reason}"))
 
     def _reject_unsent(self, reason: str) -> None:
         """Fail the calls that certainly have no effect. A command that was sent may have been appended."""

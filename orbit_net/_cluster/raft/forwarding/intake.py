@@ -89,10 +89,9 @@ class ForwardIntake:
         return index, ""
 
     def _start_read(self, request: ForwardRequest, reply: Reply) -> None:
-        pending = self._reads.get(request.sender)
-        if pending is not None and pending[0] == request:
-            waiter = pending[1]  # a retransmission must not restart a slow confirmation
-        else:
+        pending, waiter, _ = self._reads.get(request.sender, (None, None, None))
+        # A retransmission must not restart a slow confirmation.
+        if waiter is None or pending != request:
             waiter = self._driver.read_index()
         self._reads[request.sender] = request, waiter, reply
 
