@@ -12,7 +12,7 @@ from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
-from support.simulation.raft.variant import LOSSES, NOTICES, Variant
+from support.simulation.raft.variant import LOSSES, NOTICES, SNAPSHOTS, Variant
 from support.simulation.runs import assert_deterministic
 from support.simulation.violation import InvariantViolation
 
@@ -40,6 +40,13 @@ def test_raft_invariants_hold_with_commit_notices(seed):
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
 def test_raft_invariants_hold_over_the_three_methods_of_orbit_rs(seed, calls, variant):
     assert simulate(seed, 4_000, variant.over_calls(calls)).ledger.highest > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variant", [Variant(), SNAPSHOTS], ids=["all faults", "snapshots"])
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_raft_invariants_hold_with_forwarding(seed, variant):
+    assert simulate(seed, variant=variant.forwarding()).clients.answered > 20
 
 
 @pytest.mark.slow
@@ -93,6 +100,8 @@ def test_every_raft_mutation_still_applies_to_the_source():
         "half of the members commit",
         "a snapshot is labelled one entry too old",
         "a change before the last one is committed",
+        "a forwarded read joins a request in flight",
+        "a copy of a forwarded command is appended",
     ],
 )
 def test_raft_simulation_finds_a_sample_of_injected_bugs(monkeypatch, name):

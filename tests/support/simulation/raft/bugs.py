@@ -12,6 +12,8 @@ from orbit_net._cluster.raft.core.cluster_id import ClusterId
 from orbit_net._cluster.raft.core.read_only import Rounds
 from orbit_net._cluster.raft.core.tracker import Progress, ProgressTracker, Replicator
 from orbit_net._cluster.raft.driver import Driver
+from orbit_net._cluster.raft.forwarding.core import ForwardingCore
+from orbit_net._cluster.raft.forwarding.intake import ForwardIntake
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.waiters import Waiters
@@ -266,6 +268,23 @@ BUGS = {
         Waiters, "skip_to", "OutcomeUnknown(", "ProposalDropped(", PAUSES
     ),
     "those who wait are forgotten when the node stops": Bug(Waiters, "fail_all", "waiter.fail(error)", "pass"),
+    # --- forwarding
+    "a forwarded read joins a request in flight": Bug(
+        ForwardingCore,
+        "read",
+        "self._queued_reads[call]",
+        "(self._sent_reads.calls if self._sent_reads else self._queued_reads)[call]",
+        LEARNERS.forwarding(),
+    ),
+    "a forwarded read does not wait for its index": Bug(
+        ForwardingCore, "poll", " if index <= self._applied", "", LEARNERS.forwarding()
+    ),
+    "a copy of a forwarded command is appended": Bug(
+        ForwardIntake, "_append_once", "response.number < request.number", "True", RIVALS.forwarding()
+    ),
+    "a command without a response is forwarded to the next leader": Bug(
+        ForwardingCore, "_end_terms_before", "batch.has_gap or command in seen", "False", SNAPSHOTS.forwarding()
+    ),
     # --- storage
     "entries are not synced": Bug(Segment, "append", "self._file.sync()", "pass"),
     "a checkpoint forgets the vote": Bug(DurableStorage, "persist", "self._hard_state = hard_state", "pass", CRASHES),

@@ -18,8 +18,9 @@ _SILENT, _SILENCE = 0.02, 4.0
 
 
 class Clients:
-    """Issues an operation every ``every`` seconds on average, mostly to the leader, until :meth:`end`.
+    """Issues an operation every ``every`` seconds on average, until :meth:`end`.
 
+    Most operations go to the leader, unless the nodes forward them.
     Occasional idle periods let the logs converge, so that any node can win an election.
     """
 
@@ -48,7 +49,7 @@ class Clients:
         self._next()
         members = [member for member in self._cluster.members.values() if member.core is not None]
         leaders = [member for member in members if member.leads]
-        if leaders and self._random.random() < 0.95:
+        if leaders and not self._cluster.variant.config.forward and self._random.random() < 0.95:
             members = leaders
         if members:
             self.ask(

@@ -24,6 +24,8 @@ _CALM = 30.0
 """Seconds after the last fault in which everything has to be well again."""
 _QUIET = 10.0
 """Idle seconds in which replicas must catch up without new writes to reveal a lost message."""
+_FIRST_FORWARDING_SEED = 26
+"""From here on, the nodes of every second seed forward. Lower seeds must find the bugs of nodes that do not."""
 _BUSY = 2_000
 """Turns of event loops in a calm second: with more, messages breed messages."""
 
@@ -33,7 +35,11 @@ class Cluster:
 
     def __init__(self, seed, variant=None):
         self.world = world = World(seed, watch=self._look)
-        self.variant = variant = variant or Variant.of(world.random)
+        if variant is None:
+            variant = Variant.of(world.random)
+            if seed >= _FIRST_FORWARDING_SEED and seed % 2 == 0:
+                variant = variant.forwarding()
+        self.variant = variant
         world.network.conditions = variant.network
         founders = [NodeId(name) for name in "abcdefg"[: variant.nodes]]
         self.addresses = {str(node): node.key for node in founders}

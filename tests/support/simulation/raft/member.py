@@ -16,6 +16,7 @@ from orbit_net.raft import (
     VoteResponse,
 )
 from support.simulation.raft.checked_storage import CheckedStorage
+from support.simulation.raft.forwarded_call import ForwardedCall
 from support.simulation.raft.observer import Observer
 from support.simulation.raft.peer_stream import PeerStream
 from support.simulation.raft.registers import Registers
@@ -146,6 +147,13 @@ class Member:
         if address is not None:
             self.cluster.world.network.send(self.host, address, (self._stream_for(message), message))
             self._may_fail(address, message)
+
+    def _forward_to_leader(self, request, forwarder):
+        world, leader = self.cluster.world, self.cluster.members[NodeId.parse(request.target).key]
+        call = ForwardedCall(self._recognition.metadata, self, leader, forwarder)
+        world.network.send(self.host, leader.host.name, (call, request))
+        if world.random.random() < 0.05:  # the request may arrive although its connection has failed
+            forwarder.link_failed(request.term, "the connection was reset", is_refusal=False)
 
     def _may_fail(self, address, message):
         """Occasionally report a lost message to the node, as a real transport would."""

@@ -54,6 +54,10 @@ class Variant:
         troubles = tuple(name for name in self.troubles if name not in unsupported)
         return replace(self, calls=calls, spares=0, troubles=troubles)
 
+    def forwarding(self):
+        """Return this variant with nodes that forward proposals and reads."""
+        return replace(self, config=replace(self.config, forward=True))
+
     @classmethod
     def of(cls, random):
         """Generate a random variant, or occasionally pick a preset that targets one class of bug."""

@@ -1,0 +1,41 @@
+"""A forwarded request on the simulated network, which loses, delays and repeats it and its response."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net._cluster.raft.consensus import receive_forwarded
+from support.simulation.raft.peer_stream import PeerStream
+
+__all__ = ["ForwardedCall"]
+
+
+class ForwardedCall(PeerStream):
+    """Carries a request from the member ``sender`` to the member ``leader``, and the outcome back to ``forwarder``."""
+
+    def __init__(self, metadata, sender, leader, forwarder):
+        super().__init__(metadata)
+        self._sender, self._leader, self._forwarder = sender, leader, forwarder
+        self._life = sender.host.lives
+
+    def hear(self, message, consensus):
+        """Deliver the request as the leader's service would, or the outcome as the sender's transport would."""
+        if callable(message):
+            if self._sender.host.lives == self._life:
+                message()
+            return True
+        try:
+            consensus.recognition.check(self, message)
+        except GRPCError as error:
+            is_refusal = error.status is Status.PERMISSION_DENIED
+            self._respond(self._forwarder.link_failed, message.term, error.message, is_refusal=is_refusal)
+        else:
+            receive_forwarded(consensus, message, partial(self._respond, self._forwarder.receive))
+        return True
+
+    def _respond(self, report, *args, **kwargs):
+        network = self._leader.cluster.world.network
+        network.send(self._leader.host, self._sender.host.name, (self, partial(report, *args, **kwargs)))
