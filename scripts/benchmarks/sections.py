@@ -167,6 +167,10 @@ SECTIONS = {
             *_overloaded("computes"),
             *_overloaded("waits"),
             *(Peer(f"three nodes, {loop}", "overload:CLUSTER", argument=loop) for loop in ("asyncio", "trio")),
+            *(
+                Peer(f"through a follower, {loop}", "clusters.raft.bench", argument=f"{loop} forwarded")
+                for loop in ("asyncio", "trio")
+            ),
         ],
         stretch=32,
         apart=True,

@@ -1,4 +1,4 @@
-"""The Raft benchmark: durable writes to the leader of three nodes, ours or etcd's."""
+"""The Raft benchmark: durable writes to the leader of three nodes, ours or etcd's, or to one of our followers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import anyio
 from benchmarks.processes import Missing
-from benchmarks.workloads import Workloads, repeat
+from benchmarks.workloads import Figures, Workloads, repeat
 
 from clusters.etcd import etcd_command, find_etcd
 from clusters.processes import Processes, cpu_seconds
@@ -23,15 +23,20 @@ from orbit_net.proto.etcdserverpb import PutRequest, StatusRequest
 from orbit_net.proto.etcdserverpb.services import KvStub, MaintenanceStub
 
 _VALUE = "x" * 100
+_FORWARDED = " forwarded"
 
 Started = tuple[Callable[[int], Awaitable[object]], Processes]
 
 
 @asynccontextmanager
 async def connect(kind: str) -> AsyncGenerator[Workloads, None]:
-    """Start etcd, or our nodes on the event loop ``kind``. The CPU time is that of the three nodes."""
+    """Start etcd, or our nodes for a ``kind`` of "LOOP" or "LOOP forwarded". CPU time is that of the three nodes."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        if kind.endswith(_FORWARDED):
+            cluster = await stack.enter_async_context(Cluster(3, folder, kind.removesuffix(_FORWARDED), forward=True))
+            yield {"one": partial(_through_follower, cluster, 1), "many": partial(_through_follower, cluster, 64)}
+            return
         put, processes = await (_etcd(folder, stack) if kind == "etcd" else _ours(kind, folder, stack))
         cpu = partial(cpu_seconds, processes.pids)
         yield {"one": partial(repeat, put, 1, cpu=cpu), "many": partial(repeat, put, 64, cpu=cpu)}
@@ -44,6 +49,17 @@ async def _ours(loop: str, folder: Path, stack: AsyncExitStack) -> Started:
 
     cluster = await stack.enter_async_context(Cluster(3, folder, loop))
     return put, cluster.processes
+
+
+async def _through_follower(cluster: Cluster, writers: int, seconds: float) -> Figures:
+    async def put(number: int) -> None:
+        while True:
+            with suppress(RpcError):  # a write with an unknown outcome does not count
+                await cluster.stubs[follower].put(f"key-{number}", _VALUE, timeout=3.0)
+                return
+
+    follower = min(cluster.hosts.keys() - {await cluster.leader()})
+    return await repeat(put, writers, seconds, partial(cpu_seconds, cluster.processes.pids))
 
 
 async def _etcd(folder: Path, stack: AsyncExitStack) -> Started:

@@ -22,16 +22,17 @@ _NODE = Path(__file__).with_name("node.py")
 class Cluster(NodeProcesses[StoreStub]):
     """A Raft cluster. If ``directory`` is None, storage is in memory."""
 
-    def __init__(self, size: int, directory: Path | None, backend: str) -> None:
+    def __init__(self, size: int, directory: Path | None, backend: str, *, forward: bool = False) -> None:
         super().__init__(size)
         self._directory = directory
         self._backend = backend
+        self._flags = ["--forward"] if forward else []
         self._hint: str | None = None
 
     def command(self, name: str) -> list[str]:
         directory = "-" if self._directory is None else str(self._directory / name)
         others = [f"{peer}={host}" for peer, host in self.hosts.items()]
-        return [sys.executable, str(_NODE), self._backend, name, directory, *others]
+        return [sys.executable, str(_NODE), self._backend, name, directory, *others, *self._flags]
 
     def connect(self, host: str, settings: ChannelSettings) -> tuple[Channel, StoreStub]:
         """Return a channel to the store at ``host`` and its stub."""

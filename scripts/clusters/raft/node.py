@@ -1,4 +1,4 @@
-"""A Raft node process: ``node.py BACKEND NAME DIRECTORY|- NAME=HOST…``. Prints a line when it is ready."""
+"""A Raft node process: ``node.py BACKEND NAME DIRECTORY|- NAME=HOST… [--forward]``. Prints a line when ready."""
 
 from __future__ import annotations
 
@@ -50,7 +50,8 @@ async def run(
 if __name__ == "__main__":
     backend, name, directory, *others = sys.argv[1:]
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # injected faults would flood the log
-    hosts = dict(other.split("=") for other in others)
+    hosts = dict(other.split("=") for other in others if other != "--forward")
+    config = RaftConfig(forward=True) if "--forward" in others else None
     storage = MemoryStorage() if directory == "-" else DurableStorage(directory)
     entry = f"{hosts[name]}:{STORE_PORT}"
-    anyio.run(run, name, hosts, entry, storage, KeyValueStore(), None, backend=backend)
+    anyio.run(run, name, hosts, entry, storage, KeyValueStore(), config, backend=backend)
