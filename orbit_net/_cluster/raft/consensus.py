@@ -264,8 +264,8 @@ class RaftConsensus(Openable):
             await restore_at_start(self._state_machine, data)
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
-        self._forward_intake = ForwardIntake(self._driver)
         if self.config.forward:
+            self._forward_intake = ForwardIntake(self._driver)
             self._forwarder = Forwarder(self._driver, self._forward_intake, transport, self.config)
         self.recognition.begin(self._driver, router.reaches)
         if self._has_only_calls:
@@ -764,8 +764,9 @@ def _forwards(consensus: object) -> bool:
 def receive_forwarded(consensus: RaftConsensus, request: ForwardRequest, reply: Reply) -> None:
     """Queue a forwarded request from an authenticated node."""
     intake = consensus._forward_intake  # noqa: SLF001
-    if intake is not None:
-        intake.receive(request, reply)
+    if intake is None:  # created on first use, because it runs after every turn
+        intake = consensus._forward_intake = ForwardIntake(consensus._started())  # noqa: SLF001
+    intake.receive(request, reply)
 
 
 async def take_snapshot(consensus: RaftConsensus) -> tuple[int, Iterable[bytes]]:
