@@ -167,10 +167,6 @@ SECTIONS = {
             *_overloaded("computes"),
             *_overloaded("waits"),
             *(Peer(f"three nodes, {loop}", "overload:CLUSTER", argument=loop) for loop in ("asyncio", "trio")),
-            *(
-                Peer(f"through a follower, {loop}", "clusters.raft.bench", argument=f"{loop} forwarded")
-                for loop in ("asyncio", "trio")
-            ),
         ],
         stretch=32,
         apart=True,
@@ -258,6 +254,10 @@ SECTIONS = {
         [
             Peer("etcd", "clusters.raft.bench", argument="etcd"),
             *(Peer(f"orbit_net, {loop}", "clusters.raft.bench", argument=loop) for loop in ("asyncio", "trio")),
+            *(
+                Peer(f"through a follower, {loop}", "clusters.raft.bench", argument=f"{loop} forwarded")
+                for loop in ("asyncio", "trio")
+            ),
         ],
         stretch=3,
     ),
