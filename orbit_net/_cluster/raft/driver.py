@@ -18,7 +18,7 @@ from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
-from orbit_net._cluster.raft.core.raft import miss_ticks
+from orbit_net._cluster.raft.core.raft import miss_ticks, ticks_until_due
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
@@ -96,6 +96,7 @@ class Driver:
         self._committed: EntryId | None = None
         """An entry that is known to be committed, until this node's log has committed it too."""
         self._ticker = Ticker(config.tick, self._ask_turn)
+        self._has_applied = False  # since the compactor last looked
         self._turn_due = False
         self._refused = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
@@ -350,8 +351,10 @@ class Driver:
             if self._applier.busy:
                 self._apply()
             if elapsed:
+                self._has_applied = False
                 self._compactor.look()
-            self._ticker.plan(1)
+            if elapsed or not self._ticker.is_next_planned:  # under load, this plans once per tick
+                self._ticker.plan(1 if self._has_applied else ticks_until_due(self.core))
             self._changed()
             if self.core.rejected_messages.count != self._refused:
                 self._log_rejections()
@@ -359,6 +362,7 @@ class Driver:
             self._fail(error)
 
     def _apply(self) -> None:
+        self._has_applied = True
         self._applier.work()
         if self._applier.busy:
             self._ask_turn()

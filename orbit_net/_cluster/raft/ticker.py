@@ -44,10 +44,15 @@ class Ticker:
         self._origin = self._loop.clock()
         self._taken = 0  # this and the next are ticks since the origin
         self._planned = 1
-        self._deadline = inf
+        self._deadline = self._origin + interval
         self._has_expired = False
         self._callback: Any = None
         self._scope: anyio.CancelScope | None = None
+
+    @property
+    def is_next_planned(self) -> bool:
+        """Whether the planned tick is the very next one."""
+        return self._planned == self._taken + 1
 
     def take(self) -> Elapsed | None:
         """Return the ticks since the last call, if there are any. Call :meth:`plan` after running them."""

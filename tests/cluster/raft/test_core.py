@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from orbit_net._cluster.raft.core.log import EntryId, commit_matching
-from orbit_net._cluster.raft.core.raft import miss_ticks
+from orbit_net._cluster.raft.core.raft import miss_ticks, ticks_until_due
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
@@ -1486,3 +1486,24 @@ def test_stretched_timeouts_last_only_while_contact_has_gaps(gap):
     net.isolate("a")
     net.tick(2 * CONFIG.election_ticks)
     assert [net[name].leader == "a" for name in "abc"] == [bool(gap)] * 3
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_ticks_before_the_due_one_have_no_effect(seed):
+    net, random, skipped = Net(learners="l"), Random(seed), 0
+    for _ in range(400):
+        if random.random() < 0.05:
+            net.heal()
+            net.isolate(random.choice("abcl"))
+        if (leader := net.leader()) and random.random() < 0.2:
+            leader.propose(b"x")
+            leader.read_index(1)
+            net.settle()
+        for node in net.nodes.values():
+            before = node.core.status()
+            for _ in range(ticks_until_due(node.core) - 1):
+                node.core.tick()
+                skipped += 1
+                assert (node.core.has_ready, node.core.status()) == (False, before)
+            net.tick(1, node.name)
+    assert skipped > 1_000

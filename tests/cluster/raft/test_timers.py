@@ -1,13 +1,14 @@
 """The timing of heartbeats and elections: on a busy host, after a pause or an outage, and while idle."""
 
 import time
+from random import Random
 
 import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
-from orbit_net.raft import AppendEntriesRequest, RaftConfig, VoteRequest
-from support.raft_in_memory import A, B, eventually, memory_cluster
+from orbit_net.raft import AppendEntriesRequest, CoreConfig, RaftConfig, UserCommand, VoteRequest
+from support.raft_in_memory import A, B, C, MessageTransport, eventually, memory_cluster
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -54,3 +55,50 @@ async def test_old_outage_does_not_delay_the_detection_of_the_next():
         cluster.drops = lambda message: True
         await anyio.sleep(2.2)
         assert [raft.get_leader() for raft in nodes.values()] == [None] * 3
+
+
+@virtual
+async def test_idle_node_wakes_only_for_heartbeats():
+    async with memory_cluster(config=RaftConfig()) as cluster:
+        await anyio.sleep(1)
+        before = {raft: raft._driver.turns for raft in cluster.nodes.values()}
+        await anyio.sleep(3)
+        for raft, turns in before.items():
+            # The leader sends each of the 60 rounds, receives two responses, and checks its quorum 20 times.
+            assert 59 <= raft._driver.turns - turns <= (203 if raft.is_leader() else 61)
+
+
+async def timeline(seed):
+    """Return the messages of an election, writes, reads and a partition, each with its time."""
+    events, began = [], anyio.current_time()
+
+    class Delayed(MessageTransport):
+        def send(self, message):
+            events.append((round(anyio.current_time() - began, 4), message.sender, message.target, type(message)))
+            tasks.start_soon(self.deliver, message, delays.uniform(0.001, 0.004))
+
+        async def deliver(self, message, delay):
+            await anyio.sleep(delay)
+            super().send(message)
+
+    config, delays = RaftConfig(core=CoreConfig(lease_reads=True)), Random(seed)
+    async with memory_cluster((), transport=Delayed, config=config) as cluster, anyio.create_task_group() as tasks:
+        for node in (A, B, C):
+            await cluster.start(node, random=Random(f"{seed} {node}"))
+            await anyio.sleep(0.0023)  # no two nodes tick at the same time
+        for _ in range(2):
+            leader = await cluster.leader()
+            await leader.propose(UserCommand(1))
+            await anyio.sleep(0.3)
+            cluster.isolated = {leader.node_id}
+            await anyio.sleep(0.7)
+        return events.copy()
+
+
+@virtual
+@pytest.mark.parametrize("seed", [1, 2])
+async def test_resting_nodes_send_the_same_messages_at_the_same_times_as_ticking_ones(seed, monkeypatch):
+    resting = await timeline(seed)
+    monkeypatch.setattr("orbit_net._cluster.raft.driver.ticks_until_due", lambda core: 1)
+    assert resting == await timeline(seed)
+    assert len(resting) > 100

@@ -339,6 +339,11 @@ class Replicator:
         self._seen = 0  # the commit index at the last tick
         self._due = 0  # the commit index that followers must be sent now
 
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether a commit index waits to be sent, or a snapshot may time out."""
+        return self._due < self._log.commit or any(one.state is Replication.SNAPSHOT for one in self._progress.values())
+
     def fall_due(self, *, at_once: bool = False) -> bool:
         """Schedule sending the commit index, and return whether it advanced. Call this at each tick.
 
