@@ -36,6 +36,8 @@ class Accounts:
         except DatabaseError as error:
             if error.args[0]["C"] in LOCK_ERRORS:
                 return TransactionVote.no("the account is locked", retryable=True)
+            if error.args[0]["C"].startswith("23") and error.args[0].get("t") != "commits":
+                return TransactionVote.no("a constraint forbids the change")
             raise
 
     def _prepare(self, name: str, operations: Sequence[TransactionOperation]) -> TransactionVote:

@@ -46,7 +46,7 @@ from orbit_net._cluster.transactions.journal import check_log
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
-from orbit_net._cluster.transactions.transaction_id import TransactionId, is_marked, marked_uuid
+from orbit_net._cluster.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
 from orbit_net._cluster.transactions.transport import BroadcastResult
 from orbit_net.errors import (
     ConfigurationError,
@@ -416,7 +416,7 @@ class TransactionCoordinator(Openable):
         return list(self._core._refused)  # noqa: SLF001 - not public
 
     @checkpoint_failures
-    async def forget(self, transaction_id: TransactionId) -> None:
+    async def forget(self, transaction_id: TransactionId | str) -> None:
         """Durably remove a transaction from :attr:`refused_commits`. From then on it counts as committed.
 
         Call this only when each participant has committed, or has lost its vote for good. One that came back with its
@@ -427,6 +427,7 @@ class TransactionCoordinator(Openable):
             TransactionInDoubt: The log has failed.
         """
         self._check()
+        transaction_id = find_id(transaction_id, self._core._refused)  # noqa: SLF001 - not public
         self._driver.do(self._core._forget(transaction_id))  # noqa: SLF001 - not public
         try:
             await self._driver.sync()

@@ -40,7 +40,7 @@ from orbit_net._cluster.transactions.key_forms import KeyForms
 from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.lookups import AfterLookup
 from orbit_net._cluster.transactions.manual import UNDECIDED
-from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text
+from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text, find_id
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import (
@@ -474,7 +474,9 @@ class DurableParticipants(Openable):
     doubtful = in_doubt_transactions
 
     @checkpoint_failures
-    async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
+    async def resolve(
+        self, transaction_id: TransactionId | str, *, commit: bool, reason: str = "operator decision"
+    ) -> None:
         """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).
 
         The coordinator is queried once more first. If it does not respond or does not know the outcome, all local
@@ -488,6 +490,7 @@ class DurableParticipants(Openable):
             StorageError: The log has failed.
         """
         self._check()
+        transaction_id = find_id(transaction_id, self._core.doubtful)
         if transaction_id not in self._core.doubtful:
             raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
         reply = None

@@ -46,7 +46,7 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.participants import DurableParticipants
 from orbit_net._cluster.transactions.recovery.driver import Recovery
 from orbit_net._cluster.transactions.response import PLAIN_YES
-from orbit_net._cluster.transactions.transaction_id import as_text, name_of, reference_of
+from orbit_net._cluster.transactions.transaction_id import as_text, find_id, name_of, reference_of
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
     MOST_TARGETS,
@@ -195,7 +195,9 @@ class TransactionService(TransactionServiceBase):
         return self._branch_recovery.in_doubt()
 
     @checkpoint_failures
-    async def resolve(self, transaction_id: TransactionId, *, commit: bool, reason: str = "operator decision") -> None:
+    async def resolve(
+        self, transaction_id: TransactionId | str, *, commit: bool, reason: str = "operator decision"
+    ) -> None:
         """Force the outcome of an in-doubt transaction whose coordinator is lost (a heuristic decision).
 
         The coordinator is queried once more first. Check the other nodes' participants beforehand, so that the outcomes
@@ -205,6 +207,7 @@ class TransactionService(TransactionServiceBase):
             TransactionRefused: The transaction is not in doubt, or the coordinator is still deciding or has decided.
                 Its decision has been applied.
         """
+        transaction_id = find_id(transaction_id, self.in_doubt_transactions)
         participants = self.participants
         if isinstance(participants, DurableParticipants) and transaction_id in participants.in_doubt_transactions:
             await participants.resolve(transaction_id, commit=commit, reason=reason)

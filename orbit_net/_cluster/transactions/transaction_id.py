@@ -6,6 +6,7 @@ import re
 import struct
 import time
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -18,7 +19,7 @@ from orbit_net._base.validation import instance
 from orbit_net._cluster.model.frozen import LONG_LIST
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net._cluster.model.reference import new_reference, new_references, new_string_key, new_string_keys
-from orbit_net.errors import ConfigurationError, DecodeError
+from orbit_net.errors import ConfigurationError, DecodeError, TransactionRefused
 from orbit_net.model import AddressableReference, NodeId, NoKey, StringKey, key_from_text
 
 if TYPE_CHECKING:
@@ -238,3 +239,13 @@ def references_of(names: Collection[tuple[str, str]]) -> list[AddressableReferen
         if len(types) == len(keys) == count:
             return new_references(count, types, new_string_keys(count, keys))
     return [reference_of(actor_type, key) for actor_type, key in names]
+
+
+def find_id(given: TransactionId | str, listed: Iterable[TransactionId]) -> TransactionId:
+    """Return an operator's choice among the ``listed`` IDs. It may be the text of an ID, as a log line has it."""
+    if not isinstance(given, str):
+        return given
+    for identity in listed:
+        if given.strip() in (str(identity), identity.id):
+            return identity
+    raise TransactionRefused(f"no unfinished transaction of this node has the ID {given!r}")

@@ -292,6 +292,7 @@ async def test_move_refuses_wrong_folders_and_arguments_and_changes_nothing(tmp_
         ({B: tmp_path / "a"}, listing("b"), [], "belongs to"),
         ({A: tmp_path / "a", B: tmp_path / "a"}, listing("b"), [B], "same folder"),
         (folders(tmp_path, "ab"), listing("ab"), [B], "key_of="),
+        (folders(tmp_path, "ab"), listing("a"), [B], "lacks the new node"),
     ]:
         with pytest.raises((ConfigurationError, StorageError), match=message):
             await move_states(paths, resolver, new=new)

@@ -300,7 +300,7 @@ async def test_unknown_outcome_is_listed_and_warned_of_until_it_is_resolved(case
         [warning] = warnings_in(caplog)
         assert str(identity) in warning
         assert "TransactionService.resolve()" in warning
-        await service.resolve(identity, commit=commit)
+        await service.resolve(str(identity) if commit else identity, commit=commit)
         assert (service.in_doubt_transactions, table.held, table.commits) == ([], set(), commit)
 
 

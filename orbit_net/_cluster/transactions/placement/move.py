@@ -75,10 +75,16 @@ async def move_states(
     """
     check_resolver("resolver", resolver)
     for node in (*folders, *new):
-        instance("each node", node, NodeId, optional=False)
-    for node in (*new, *(info.id for info in Lookup(resolver).nodes())):
+        instance("a node in folders or new", node, NodeId, optional=False)
+    listed = [info.id for info in Lookup(resolver).nodes()]  # empty if the resolver cannot list its nodes
+    for node in (*new, *listed):
         if node not in folders:
             raise ConfigurationError(f"cannot move states: folders has no entry for the node {node}")
+    for node in new:
+        if listed and node not in listed:
+            raise ConfigurationError(
+                f"cannot move states: the resolver lacks the new node {node}. Give it the new list"
+            )
     logs = ExitStack()
     try:
         opened = await run_to_completion(_open_all, folders, new, logs)

@@ -416,13 +416,14 @@ class Recovery:
             cause = "cannot be queried, because the TransactionService has no sender"
         else:
             cause = "does not respond"
+        participant = reference_of(*branch.name)
         _log.log(
             self._logged.level(branch.id.coordinator, anyio.current_time()),
             "%s is in doubt at the participant %s: its coordinator %s. If no decision can arrive, check the outcome "
             "on the other participants, and pass it to TransactionService.resolve() or apply it in the database. "
             "TransactionService.in_doubt_transactions lists all such transactions",
-            branch.id,
-            reference_of(*branch.name),
+            f"{branch.id} ({branch.id.to_name(participant)})" if branch.was_scanned else branch.id,
+            participant,
             cause,
         )
 
