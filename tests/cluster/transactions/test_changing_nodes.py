@@ -212,8 +212,8 @@ async def test_pinned_states_of_an_earlier_release_are_neither_reported_nor_move
 @pytest.mark.parametrize("after", ["abc", "a", "ac"], ids=["add", "remove", "rename"])
 async def test_move_keeps_every_state(tmp_path, caplog, after):
     await pay(tmp_path, "ab", ACCOUNTS + NUMBERED)
-    arguments = folders(tmp_path, "abc"), listing(after)
-    options = {"new": [C], "key_of": lambda actor: orbit.Int64Key(int(str(actor.key)))}
+    arguments = folders(tmp_path, "ab" + after), listing(after)
+    options = {"new": [C] if "c" in after else [], "key_of": lambda actor: orbit.Int64Key(int(str(actor.key)))}
     assert await move_states(*arguments, **options) > 0
     assert await move_states(*arguments, **options) == 0
     assert await balances(tmp_path, after, ACCOUNTS + NUMBERED) == [0] * 40
