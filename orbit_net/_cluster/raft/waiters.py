@@ -92,6 +92,7 @@ class Waiters:
         """The waiters of proposals, by log index."""
         self.forwarded: ForwardingCore | None = None
         """If set, it must get the outcome of every entry and snapshot, in order."""
+        self._displaced: list[PendingRequest] = []
         self._reads: dict[int, PendingRequest] = {}
         self._confirmed: list[tuple[int, int, PendingRequest]] = []
         self._tokens = 0
@@ -99,23 +100,26 @@ class Waiters:
         """The term of the last applied entry."""
 
     def __len__(self) -> int:
-        return len(self.entries) + len(self._reads) + len(self._confirmed)
+        return len(self.entries) + len(self._displaced) + len(self._reads) + len(self._confirmed)
 
     def expect(self, waiter: PendingRequest, index: int, term: int) -> None:
         """Register ``waiter`` for the entry at ``index`` and ``term``.
 
-        An existing waiter for that index is from an earlier term, so its entry has been overwritten.
+        An existing waiter for that index is from an earlier term. Its entry has been overwritten here, but another
+        node may still commit it (figure 8 of the paper). So it waits until :meth:`reached` decides.
         """
         waiter.index, waiter.term = index, term
         former = self.entries.pop(index, None)
         if former is not None:
-            former.fail(ProposalDropped("the entry was overwritten by another leader"))
+            self._displaced.append(former)
         self.entries[index] = waiter
 
     def forget(self, waiter: PendingRequest) -> None:
         """Unregister a waiter."""
         if self.entries.get(waiter.index) is waiter:
             del self.entries[waiter.index]
+        elif waiter in self._displaced:
+            self._displaced.remove(waiter)
 
     def expect_read(self, waiter: PendingRequest) -> int:
         """Register ``waiter`` for a read, and return its token."""
@@ -140,6 +144,12 @@ class Waiters:
             if place > index and waiter.term < term:
                 del self.entries[place]
                 waiter.fail(ProposalDropped("the entry was discarded by the leader of a later term"))
+        for waiter in self._displaced:
+            if waiter.term < term and waiter.index >= index:
+                waiter.fail(ProposalDropped("the entry was overwritten by another leader"))
+            elif waiter.term < term:
+                waiter.fail(OutcomeUnknown("the entry was overwritten here, but another leader may have committed it"))
+        self._displaced = [waiter for waiter in self._displaced if not waiter.done]
 
     def done(self, entry: Entry, result: Any) -> None:
         """Give the proposer of an applied entry its result."""
@@ -196,8 +206,10 @@ class Waiters:
 
     def fail_all(self, error: BaseException) -> None:
         """Fail all waiters with ``error``."""
-        for waiter in (*self.entries.values(), *self._reads.values(), *(w for _, _, w in self._confirmed)):
+        confirmed = [waiter for _, _, waiter in self._confirmed]
+        for waiter in (*self.entries.values(), *self._displaced, *self._reads.values(), *confirmed):
             waiter.fail(error)
+        self._displaced.clear()
         self.entries.clear()
         self._reads.clear()
         self._confirmed.clear()

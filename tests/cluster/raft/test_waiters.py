@@ -46,3 +46,12 @@ async def test_raft_snapshot_fails_covered_proposals_as_outcome_unknown_and_drop
     with pytest.raises(ProposalDropped):
         await behind.wait()
     assert not later.done
+
+
+@pytest.mark.parametrize(("committed", "error"), [((4, 4), ProposalDropped), ((6, 5), OutcomeUnknown)])
+async def test_proposal_whose_index_is_reused_is_dropped_only_once_it_cannot_commit(committed, error):
+    waiters, (former, _) = waiting((5, 2), (5, 4))
+    assert not former.done
+    waiters.reached(*committed)
+    with pytest.raises(error):
+        await former.wait()
