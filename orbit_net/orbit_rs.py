@@ -75,7 +75,7 @@ if TYPE_CHECKING:
         TransactionMessageConverter,  # noqa: F401 - not public here, but programs may import it
         convert_message_to_proto,
     )
-    from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
+    from orbit_net._cluster.transactions.sending.grpc_transport import GrpcTransactionMessageSender
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
@@ -87,7 +87,7 @@ else:
             "orbit_net._cluster.raft.service": ["start_raft_server"],
             "orbit_net._cluster.raft.transport": ["RaftTransport"],
             "orbit_net._cluster.transactions.convert": ["convert_message_to_proto", "TransactionMessageConverter"],
-            "orbit_net._cluster.transactions.grpc_transport": ["GrpcTransactionMessageSender"],
+            "orbit_net._cluster.transactions.sending.grpc_transport": ["GrpcTransactionMessageSender"],
         },
     )
 

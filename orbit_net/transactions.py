@@ -46,7 +46,7 @@ if TYPE_CHECKING:
         TransactionStateConverter,
         TransactionVoteConverter,
     )
-    from orbit_net._cluster.transactions.coordinator import (
+    from orbit_net._cluster.transactions.coordinating.coordinator import (
         Attempts,
         OpenTransaction,
         TransactionAttempt,
@@ -57,13 +57,13 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.participant import ParticipantCore
     from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions
     from orbit_net._cluster.transactions.core.transaction import Phase
-    from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog, SqliteLog, SqliteVoteLog
-    from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
-    from orbit_net._cluster.transactions.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
     from orbit_net._cluster.transactions.node import TransactionNode
-    from orbit_net._cluster.transactions.participants import DurableParticipant, DurableParticipants
+    from orbit_net._cluster.transactions.participating.participants import DurableParticipant, DurableParticipants
     from orbit_net._cluster.transactions.placement.move import move_states
-    from orbit_net._cluster.transactions.service import TransactionService
+    from orbit_net._cluster.transactions.sending.grpc_transport import GrpcTransactionMessageSender
+    from orbit_net._cluster.transactions.serving.service import TransactionService
+    from orbit_net._cluster.transactions.storage.disk import DiskLog, DiskVoteLog, SqliteLog, SqliteVoteLog
+    from orbit_net._cluster.transactions.storage.log import DecisionLog, MemoryLog, MemoryVoteLog, VoteLog
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
@@ -83,7 +83,7 @@ else:
                 "TransactionStateConverter",
                 "TransactionVoteConverter",
             ],
-            "orbit_net._cluster.transactions.coordinator": [
+            "orbit_net._cluster.transactions.coordinating.coordinator": [
                 "Attempts",
                 "OpenTransaction",
                 "TransactionAttempt",
@@ -94,13 +94,13 @@ else:
             "orbit_net._cluster.transactions.core.participant": ["ParticipantCore"],
             "orbit_net._cluster.transactions.core.records": ["Stored", "StoredDecisions"],
             "orbit_net._cluster.transactions.core.transaction": ["Phase"],
-            "orbit_net._cluster.transactions.disk": ["DiskLog", "DiskVoteLog", "SqliteLog", "SqliteVoteLog"],
-            "orbit_net._cluster.transactions.grpc_transport": ["GrpcTransactionMessageSender"],
-            "orbit_net._cluster.transactions.log": ["DecisionLog", "MemoryLog", "MemoryVoteLog", "VoteLog"],
+            "orbit_net._cluster.transactions.storage.disk": ["DiskLog", "DiskVoteLog", "SqliteLog", "SqliteVoteLog"],
+            "orbit_net._cluster.transactions.sending.grpc_transport": ["GrpcTransactionMessageSender"],
+            "orbit_net._cluster.transactions.storage.log": ["DecisionLog", "MemoryLog", "MemoryVoteLog", "VoteLog"],
             "orbit_net._cluster.transactions.node": ["TransactionNode"],
-            "orbit_net._cluster.transactions.participants": ["DurableParticipant", "DurableParticipants"],
+            "orbit_net._cluster.transactions.participating.participants": ["DurableParticipant", "DurableParticipants"],
             "orbit_net._cluster.transactions.placement.move": ["move_states"],
-            "orbit_net._cluster.transactions.service": ["TransactionService"],
+            "orbit_net._cluster.transactions.serving.service": ["TransactionService"],
         },
     )
 

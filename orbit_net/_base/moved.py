@@ -163,6 +163,12 @@ _RENAMED: Final = {
         "runner storage turn_context decisions locks transaction timers reference host repair repair_turns"
     ),
     ("_cluster.actors.durable", "_cluster.actors.durable.background"): ("poller backlog"),
+    ("_cluster.transactions", "_cluster.transactions.sending"): ("grpc_transport batch_client lookups manual response"),
+    ("_cluster.transactions", "_cluster.transactions.serving"): ("service batch_service authorization"),
+    ("_cluster.transactions", "_cluster.transactions.coordinating"): ("coordinator dispatcher"),
+    ("_cluster.transactions", "_cluster.transactions.participating"): ("participants deletions key_forms"),
+    ("_cluster.transactions", "_cluster.transactions.storage"): ("disk encoding folder_owner format1 journal log"),
+    ("_cluster.transactions", "_cluster.transactions.placement"): ("custody"),
     ("_cluster.transactions.core", "_cluster.transactions.core"): ("step=effects"),
     ("_rpc.http2", "_rpc.http2"): ("receipts=progress"),
     ("_rpc.server", "_rpc.server"): ("responder=call_state"),

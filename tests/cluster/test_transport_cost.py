@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.raft.convert import append_from_proto, append_to_proto
-from orbit_net._cluster.transactions.batch_client import PostedBroadcast
+from orbit_net._cluster.transactions.sending.batch_client import PostedBroadcast
 from orbit_net.client import ConnectionPool
 from orbit_net.model import AddressableReference, Int64Key, NodeId, StringKey
 from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, ExchangeAnswerProto, TransactionMessageResponse

@@ -27,7 +27,7 @@ PATCHES = {
 """Changes to a class or a module that belongs to another library or to the program."""
 
 SOURCE = {
-    "_cluster/transactions/deletions.py": "parses a participant's apply, to warn of a missing return",
+    "_cluster/transactions/participating/deletions.py": "parses a participant's apply, to warn of a missing return",
 }
 """Reads of the program's source code."""
 
@@ -66,7 +66,7 @@ OWN_TEXTS = {
     "_cluster/model/convert.py",
     "_cluster/raft/peer_auth.py",
     "_cluster/raft/storage/format1.py",
-    "_cluster/transactions/dispatcher.py",
+    "_cluster/transactions/coordinating/dispatcher.py",
     "_rpc/client/lifecycle.py",
     "_rpc/http2/keepalive.py",
     "_rpc/server/web/parameters.py",

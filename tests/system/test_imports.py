@@ -47,7 +47,7 @@ NODE_PARTS = [
     "orbit_net._cluster.actors",
     "orbit_net._cluster.directory.etcd",
     "orbit_net._cluster.raft.consensus",
-    "orbit_net._cluster.transactions.coordinator",
+    "orbit_net._cluster.transactions.coordinating.coordinator",
     "orbit_net._cluster.wal",
 ]
 

@@ -22,7 +22,7 @@ from orbit_net._cluster.homes.core import MEMORY, HomesCore, names, shards_of
 from orbit_net._cluster.homes.encoding import view_from_proto, view_to_proto
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.silence import PeerKind, noticing_silence
-from orbit_net._cluster.transactions.custody import Custody
+from orbit_net._cluster.transactions.placement.custody import Custody
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import (
@@ -66,7 +66,7 @@ _SHORT_NAME: Final = 128
 
 
 class HomeDirectory:
-    """The resolver and the :class:`~orbit_net._cluster.transactions.participants.Admission` of a node's transactions.
+    """The resolver and the ``Admission`` of a node's transactions.
 
     ``addresses`` returns the nodes of the cluster. A node that registers no actor type for transactions only answers
     the others, until it has a record.

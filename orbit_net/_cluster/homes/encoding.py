@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._cluster.home_record import Home
 from orbit_net._cluster.homes.core import View
 from orbit_net._cluster.transactions.core.records import Kept, Known, Pruned, Stored
-from orbit_net._cluster.transactions.encoding import decode_record, encode_record
-from orbit_net._cluster.transactions.log import MemoryVoteLog
+from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
+from orbit_net._cluster.transactions.storage.log import MemoryVoteLog
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import HomesView, ShardHome

@@ -11,7 +11,7 @@ import anyio
 from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.tasks import Signal, TaskOwner, start_shared
 from orbit_net._cluster.transactions.core.effects import Effects
-from orbit_net._cluster.transactions.journal import Journal
+from orbit_net._cluster.transactions.storage.journal import Journal
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.deadline import detached
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.core.effects import News, Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.journal import Log
+    from orbit_net._cluster.transactions.storage.journal import Log
     from orbit_net._cluster.transactions.transport import Cancellable
     from orbit_net.errors import StorageError
 

@@ -12,15 +12,15 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
-from orbit_net._cluster.transactions.coordinator import TransactionCoordinator
-from orbit_net._cluster.transactions.custody import Inventory
-from orbit_net._cluster.transactions.disk import DiskLog, DiskVoteLog
-from orbit_net._cluster.transactions.folder_owner import check_owner
-from orbit_net._cluster.transactions.grpc_transport import GrpcTransactionMessageSender
-from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
-from orbit_net._cluster.transactions.participants import DurableParticipants
+from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
+from orbit_net._cluster.transactions.participating.participants import DurableParticipants
 from orbit_net._cluster.transactions.placement.check import PlacementCheck
-from orbit_net._cluster.transactions.service import TransactionService
+from orbit_net._cluster.transactions.placement.custody import Inventory
+from orbit_net._cluster.transactions.sending.grpc_transport import GrpcTransactionMessageSender
+from orbit_net._cluster.transactions.serving.service import TransactionService
+from orbit_net._cluster.transactions.storage.disk import DiskLog, DiskVoteLog
+from orbit_net._cluster.transactions.storage.folder_owner import check_owner
+from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.wal.folders import TRANSACTIONS, check_folder
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import ServerSettings
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.feature_settings import ParticipantConfig, TransactionConfig
     from orbit_net._cluster.transactions.behaviour import Behaviour
-    from orbit_net._cluster.transactions.log import DecisionLog, VoteLog
+    from orbit_net._cluster.transactions.storage.log import DecisionLog, VoteLog
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net.client import ConnectionPool, OutgoingCall, TlsConfig, TransportConfig
     from orbit_net.directory import NodeResolver

@@ -332,7 +332,7 @@ async def test_tasks_of_transactions_inherit_neither_the_context_nor_the_cancell
     async def record(self):
         seen.append(variable.get())
 
-    monkeypatch.setattr("orbit_net._cluster.transactions.journal.Journal.shorten", record)
+    monkeypatch.setattr("orbit_net._cluster.transactions.storage.journal.Journal.shorten", record)
     variable.set("node")
     async with new_node() as node:
         variable.set("first user")
@@ -346,7 +346,7 @@ async def test_tasks_of_transactions_inherit_neither_the_context_nor_the_cancell
 @pytest.mark.parametrize(
     "task",
     [
-        "_cluster.transactions.journal.Journal.shorten",
+        "_cluster.transactions.storage.journal.Journal.shorten",
         "_rpc.client.pool.connection_pool.ConnectionPool._clean_up_periodically",
     ],
 )

@@ -14,7 +14,7 @@ from orbit_net._cluster.homes.directory import HomeDirectory
 from orbit_net._cluster.homes.encoding import view_to_proto
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.member_list import number_of
-from orbit_net._cluster.transactions.custody import Custody
+from orbit_net._cluster.transactions.placement.custody import Custody
 from orbit_net.cli import main
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError, StorageError, TransactionAborted, TransactionRefused

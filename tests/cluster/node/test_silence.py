@@ -49,7 +49,7 @@ CONNECTIONS = {
     "_cluster/node/reach/probe.py": ["Probes"],
     "_cluster/raft/grpc_transport.py": ["Raft"],
     "_cluster/state/postgres_connection.py": ["State in PostgreSQL"],
-    "_cluster/transactions/grpc_transport.py": ["Transactions"],
+    "_cluster/transactions/sending/grpc_transport.py": ["Transactions"],
     "_cluster/actors/links/link_pool.py": ["Actor links"],
     "_cluster/state/postgres_socket.py": ["State in PostgreSQL"],
 }

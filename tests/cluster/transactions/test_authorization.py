@@ -7,8 +7,8 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.transactions.authorization import TransactionGate
 from orbit_net._cluster.transactions.report import Report
+from orbit_net._cluster.transactions.serving.authorization import TransactionGate
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ClusterError, NodeNotFound, OrbitTimeout, RpcError, TransactionRefused, Unavailable
 from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, StringKey

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions.dispatcher import Dispatcher
+from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
 from orbit_net.errors import TransactionAborted
 from orbit_net.model import NodeId
 from orbit_net.transactions import Commit, GrpcTransactionMessageSender, Prepare, TransactionCoordinator

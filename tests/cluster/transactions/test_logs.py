@@ -8,10 +8,10 @@ from functools import partial
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions import disk
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
-from orbit_net._cluster.transactions.journal import Journal
+from orbit_net._cluster.transactions.storage import disk
+from orbit_net._cluster.transactions.storage.journal import Journal
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net.errors import StorageCorrupted, StorageError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey

@@ -7,7 +7,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
+from orbit_net._cluster.transactions.sending.response import deliveries_of, delivery_of
 from orbit_net._cluster.transactions.transaction_id import name_of, reference_of, references_of
 from orbit_net.errors import DecodeError, InvocationFailed, TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key, NodeId, NoKey, StringKey

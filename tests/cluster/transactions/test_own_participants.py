@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions.core.coordinator import PRESUMED_ABORTED
-from orbit_net._cluster.transactions.recovery import branches
+from orbit_net._cluster.transactions.serving import branches
 from orbit_net.errors import ConfigurationError, DecodeError, NetworkError, TransactionAborted, TransactionRefused
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionMessageRequest

@@ -13,8 +13,8 @@ from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._cluster.homes.directory import HomeDirectory
 from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.node.features.homes_service import HomesService
-from orbit_net._cluster.transactions import disk
 from orbit_net._cluster.transactions.core.records import Opened
+from orbit_net._cluster.transactions.storage import disk
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net.errors import StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import ListTransactionsResponse, OpenTransactionReport, ResolveTransactionResponse

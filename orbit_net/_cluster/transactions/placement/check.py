@@ -30,8 +30,8 @@ from orbit_net._base.aio.backend import loop_caller
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.directory.static import StaticNodeResolver
-from orbit_net._cluster.transactions.placement.marks import PINNED, read_mark, write_mark
 from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
+from orbit_net._cluster.transactions.storage.marks import PINNED, read_mark, write_mark
 from orbit_net.errors import ClusterError, ConfigurationError, StorageError
 from orbit_net.model import NodeStatus
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from orbit_net._cluster.transactions.custody import Inventory
+    from orbit_net._cluster.transactions.placement.custody import Inventory
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.directory import NodeResolver
     from orbit_net.model import AddressableReference, NodeId

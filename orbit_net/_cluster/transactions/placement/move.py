@@ -28,11 +28,11 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance
 from orbit_net._cluster.directory.lookup import Lookup, check_resolver
-from orbit_net._cluster.transactions.custody import OfflineVoteLog
-from orbit_net._cluster.transactions.disk import DiskLog
-from orbit_net._cluster.transactions.folder_owner import check_owner, stored_owner
-from orbit_net._cluster.transactions.placement.marks import MOVING, PINNED, read_mark, write_mark
+from orbit_net._cluster.transactions.placement.custody import OfflineVoteLog
 from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
+from orbit_net._cluster.transactions.storage.disk import DiskLog
+from orbit_net._cluster.transactions.storage.folder_owner import check_owner, stored_owner
+from orbit_net._cluster.transactions.storage.marks import MOVING, PINNED, read_mark, write_mark
 from orbit_net._cluster.wal.folders import TRANSACTIONS, check_folder
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId

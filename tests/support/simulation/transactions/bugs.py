@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.transactions import batch_service as exchange_service
-from orbit_net._cluster.transactions import service
-from orbit_net._cluster.transactions.batch_client import NodeMessage, PostedBroadcast
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
-from orbit_net._cluster.transactions.coordinator import OutcomeWaiter
+from orbit_net._cluster.transactions.coordinating.coordinator import OutcomeWaiter
+from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
 from orbit_net._cluster.transactions.core.messages import Prepare
 from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
-from orbit_net._cluster.transactions.disk import _DiskRecords
-from orbit_net._cluster.transactions.dispatcher import Dispatcher
-from orbit_net._cluster.transactions.journal import Journal
+from orbit_net._cluster.transactions.sending.batch_client import NodeMessage, PostedBroadcast
+from orbit_net._cluster.transactions.serving import batch_service as exchange_service
+from orbit_net._cluster.transactions.serving import service
+from orbit_net._cluster.transactions.storage.disk import _DiskRecords
+from orbit_net._cluster.transactions.storage.journal import Journal
 from orbit_net._cluster.wal import record_log as recovery
 from orbit_net._cluster.wal.record_log import RecordLog, Segment
 from orbit_net.transactions import (

@@ -8,9 +8,9 @@ from random import Random
 
 import anyio
 
-from orbit_net._cluster.transactions.authorization import TransactionGate
-from orbit_net._cluster.transactions.recovery.branches import Branches
-from orbit_net._cluster.transactions.recovery.driver import Recovery
+from orbit_net._cluster.transactions.serving.authorization import TransactionGate
+from orbit_net._cluster.transactions.serving.branches import Branches
+from orbit_net._cluster.transactions.serving.recovery import Recovery
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted, TransactionInDoubt, TransactionRefused
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo

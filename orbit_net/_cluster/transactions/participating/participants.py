@@ -33,13 +33,13 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.core.operations import converted_key
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
-from orbit_net._cluster.transactions.deletions import DeletionReview
-from orbit_net._cluster.transactions.disk import DiskLog
-from orbit_net._cluster.transactions.journal import check_log
-from orbit_net._cluster.transactions.key_forms import KeyForms
-from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
-from orbit_net._cluster.transactions.lookups import AfterLookup
-from orbit_net._cluster.transactions.manual import UNDECIDED
+from orbit_net._cluster.transactions.participating.deletions import DeletionReview
+from orbit_net._cluster.transactions.participating.key_forms import KeyForms
+from orbit_net._cluster.transactions.sending.lookups import AfterLookup
+from orbit_net._cluster.transactions.sending.manual import UNDECIDED
+from orbit_net._cluster.transactions.storage.disk import DiskLog
+from orbit_net._cluster.transactions.storage.journal import check_log
+from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text, find_id
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net._rpc.call_variables import outside_call
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation, TransactionVote
     from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
-    from orbit_net._cluster.transactions.log import VoteLog
+    from orbit_net._cluster.transactions.storage.log import VoteLog
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.model import AddressableReference, Key, NodeId

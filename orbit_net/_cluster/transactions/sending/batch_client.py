@@ -25,7 +25,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, new_acknowledge, new_vote
-from orbit_net._cluster.transactions.response import PLAIN_YES, delivery_of
+from orbit_net._cluster.transactions.sending.response import PLAIN_YES, delivery_of
 from orbit_net._cluster.transactions.transaction_id import as_text, name_of
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.lookups import TimedLookup
+    from orbit_net._cluster.transactions.sending.lookups import TimedLookup
     from orbit_net.client import ClientStream, ConnectionPool
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.proto.orbit.transactions import ExchangeAnswerProto, ExchangeAnswersProto

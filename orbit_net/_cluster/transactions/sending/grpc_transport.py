@@ -24,12 +24,12 @@ from orbit_net._base.validation import Timeout, invalid_argument, timeout_of
 from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.directory.lookup import check_resolver
 from orbit_net._cluster.silence import PeerKind, noticing_silence
-from orbit_net._cluster.transactions.batch_client import ExchangePool
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
-from orbit_net._cluster.transactions.lookups import AfterLookup, TimedLookup
-from orbit_net._cluster.transactions.manual import ManualTransactions
-from orbit_net._cluster.transactions.response import deliveries_of, delivery_of
+from orbit_net._cluster.transactions.sending.batch_client import ExchangePool
+from orbit_net._cluster.transactions.sending.lookups import AfterLookup, TimedLookup
+from orbit_net._cluster.transactions.sending.manual import ManualTransactions
+from orbit_net._cluster.transactions.sending.response import deliveries_of, delivery_of
 from orbit_net._cluster.transactions.transaction_id import key_texts
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
@@ -58,9 +58,9 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-    from orbit_net._cluster.transactions.batch_client import PostedBroadcast
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.lookups import Owners
+    from orbit_net._cluster.transactions.sending.batch_client import PostedBroadcast
+    from orbit_net._cluster.transactions.sending.lookups import Owners
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net.client import ChannelSettings, OutgoingCall, PoolStats, RetryPolicy, TlsConfig

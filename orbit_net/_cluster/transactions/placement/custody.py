@@ -14,7 +14,7 @@ from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.feature_settings import ParticipantConfig
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.records import Stored
-from orbit_net._cluster.transactions.disk import DiskVoteLog
+from orbit_net._cluster.transactions.storage.disk import DiskVoteLog
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net.model import NodeId
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._cluster.transactions.node import TransactionNode
-    from orbit_net._cluster.transactions.participants import Admission, DurableParticipants
+    from orbit_net._cluster.transactions.participating.participants import Admission, DurableParticipants
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
 

@@ -19,10 +19,10 @@ from orbit_net._cluster.transactions.core.records import (
     history_of,
     with_history,
 )
-from orbit_net._cluster.transactions.encoding import decode_record, encode_record
-from orbit_net._cluster.transactions.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
-from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
-from orbit_net._cluster.transactions.placement.marks import check_not_moving
+from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
+from orbit_net._cluster.transactions.storage.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
+from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._cluster.transactions.storage.marks import check_not_moving
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, check_folder, decoding, names_in
 from orbit_net._cluster.wal.migration import Migration, warn_of_unused
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from types import UnionType
 
     from orbit_net._cluster.transactions.core.records import Stored, StoredDecisions, VoteRecord
-    from orbit_net._cluster.transactions.encoding import AnyRecord
-    from orbit_net._cluster.transactions.format1 import Tables
+    from orbit_net._cluster.transactions.storage.encoding import AnyRecord
+    from orbit_net._cluster.transactions.storage.format1 import Tables
     from orbit_net._cluster.wal import Files
 
 

@@ -26,7 +26,7 @@ import anyio
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._cluster.model.key import forms_of
 from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionVote
-from orbit_net._cluster.transactions.grpc_transport import own_kind
+from orbit_net._cluster.transactions.sending.grpc_transport import own_kind
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
 from orbit_net._rpc.deadline import binding_deadline, detached

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, TransactionVote
-from orbit_net._cluster.transactions.manual import PARTLY_ABORTED
+from orbit_net._cluster.transactions.sending.manual import PARTLY_ABORTED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

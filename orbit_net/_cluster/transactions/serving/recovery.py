@@ -24,7 +24,6 @@ from orbit_net._base.contracts import check_awaitable
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.validation import invalid_argument
-from orbit_net._cluster.transactions.authorization import state_for_participant
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -35,9 +34,10 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     VoteKind,
 )
-from orbit_net._cluster.transactions.lookups import AfterLookup
-from orbit_net._cluster.transactions.participants import DurableParticipant
-from orbit_net._cluster.transactions.recovery.branches import MAX_BRANCHES, Branch, Branches, decision_of
+from orbit_net._cluster.transactions.participating.participants import DurableParticipant
+from orbit_net._cluster.transactions.sending.lookups import AfterLookup
+from orbit_net._cluster.transactions.serving.authorization import state_for_participant
+from orbit_net._cluster.transactions.serving.branches import MAX_BRANCHES, Branch, Branches, decision_of
 from orbit_net._cluster.transactions.transaction_id import NAME_PREFIX, TransactionId, name_of, reference_of
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net._rpc.server.call import watch_connection
@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.behaviour import TransactionParticipant
     from orbit_net._cluster.transactions.core.messages import Prepare, TransactionMessage, TransactionState
-    from orbit_net._cluster.transactions.recovery.branches import Decision, Name
-    from orbit_net._cluster.transactions.service import TransactionService
+    from orbit_net._cluster.transactions.serving.branches import Decision, Name
+    from orbit_net._cluster.transactions.serving.service import TransactionService
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.model import NodeId
 

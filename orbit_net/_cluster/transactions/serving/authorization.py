@@ -30,8 +30,8 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
-from orbit_net._cluster.transactions.lookups import AfterLookup, TimedLookup
-from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
+from orbit_net._cluster.transactions.sending.lookups import AfterLookup, TimedLookup
+from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.transaction_id import as_text, references_of
 from orbit_net._cluster.transactions.transport import coordinator_of, is_by_hand
 from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError

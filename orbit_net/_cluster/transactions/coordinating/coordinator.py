@@ -23,6 +23,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, configuration, duration
 from orbit_net._cluster.feature_settings import TransactionConfig
+from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, CoordinatorCore
 from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.messages import (
@@ -40,12 +41,11 @@ from orbit_net._cluster.transactions.core.read import reading
 from orbit_net._cluster.transactions.core.records import Decided, history_of, stored_decisions
 from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net._cluster.transactions.core_driver import CoreDriver
-from orbit_net._cluster.transactions.disk import DiskVoteLog
-from orbit_net._cluster.transactions.dispatcher import Dispatcher
-from orbit_net._cluster.transactions.journal import check_log
-from orbit_net._cluster.transactions.log import MemoryLog, MemoryVoteLog
-from orbit_net._cluster.transactions.manual import NOT_COORDINATED, manual_state
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
+from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED, manual_state
+from orbit_net._cluster.transactions.storage.disk import DiskVoteLog
+from orbit_net._cluster.transactions.storage.journal import check_log
+from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
 from orbit_net._cluster.transactions.transport import BroadcastResult
 from orbit_net.errors import (
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.effects import News
     from orbit_net._cluster.transactions.core.records import DecisionRecord
     from orbit_net._cluster.transactions.core.transaction import Transaction
-    from orbit_net._cluster.transactions.log import DecisionLog
+    from orbit_net._cluster.transactions.storage.log import DecisionLog
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 

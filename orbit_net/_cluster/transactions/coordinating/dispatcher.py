@@ -20,7 +20,7 @@ from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import Prepare
-from orbit_net._cluster.transactions.grpc_transport import is_own_broadcast, own_kind
+from orbit_net._cluster.transactions.sending.grpc_transport import is_own_broadcast, own_kind
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net._rpc.deadline import detached
 from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused

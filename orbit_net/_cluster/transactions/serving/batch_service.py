@@ -16,11 +16,11 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
-from orbit_net._cluster.transactions.authorization import targets_of
-from orbit_net._cluster.transactions.batch_client import next_frame
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
-from orbit_net._cluster.transactions.participants import DurableParticipants
+from orbit_net._cluster.transactions.participating.participants import DurableParticipants
+from orbit_net._cluster.transactions.sending.batch_client import next_frame
+from orbit_net._cluster.transactions.serving.authorization import targets_of
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.deadline import inherited_deadline
@@ -39,9 +39,9 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from orbit_net._cluster.transactions.authorization import Caller
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation
-    from orbit_net._cluster.transactions.service import TransactionService
+    from orbit_net._cluster.transactions.serving.authorization import Caller
+    from orbit_net._cluster.transactions.serving.service import TransactionService
     from orbit_net.model import AddressableReference
     from orbit_net.proto.orbit.transactions import (
         ExchangeRequestProto,

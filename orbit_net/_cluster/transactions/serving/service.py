@@ -22,8 +22,6 @@ from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._cluster.model.convert import required
-from orbit_net._cluster.transactions.authorization import TransactionGate, checked, state_for_participant, targets_of
-from orbit_net._cluster.transactions.batch_service import ExchangeService
 from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant, registered_by_name
 from orbit_net._cluster.transactions.convert import (
     TransactionIdConverter,
@@ -43,9 +41,16 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
-from orbit_net._cluster.transactions.participants import DurableParticipants
-from orbit_net._cluster.transactions.recovery.driver import Recovery
-from orbit_net._cluster.transactions.response import PLAIN_YES
+from orbit_net._cluster.transactions.participating.participants import DurableParticipants
+from orbit_net._cluster.transactions.sending.response import PLAIN_YES
+from orbit_net._cluster.transactions.serving.authorization import (
+    TransactionGate,
+    checked,
+    state_for_participant,
+    targets_of,
+)
+from orbit_net._cluster.transactions.serving.batch_service import ExchangeService
+from orbit_net._cluster.transactions.serving.recovery import Recovery
 from orbit_net._cluster.transactions.transaction_id import as_text, find_id, name_of, reference_of
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
@@ -71,10 +76,10 @@ if TYPE_CHECKING:
     from grpclib.const import Handler
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.transactions.authorization import CoordinatorPort
     from orbit_net._cluster.transactions.behaviour import Participants, TransactionParticipant
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.recovery.branches import Name
+    from orbit_net._cluster.transactions.serving.authorization import CoordinatorPort
+    from orbit_net._cluster.transactions.serving.branches import Name
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.directory import NodeResolver

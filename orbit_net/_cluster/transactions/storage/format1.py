@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Kept, Known, Pruned, Voted
-from orbit_net._cluster.transactions.encoding import actor_from_json
+from orbit_net._cluster.transactions.storage.encoding import actor_from_json
 from orbit_net._cluster.transactions.transaction_id import TransactionId
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, decoding
 from orbit_net.errors import StorageCorrupted, StorageError
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from orbit_net._cluster.transactions.encoding import AnyRecord
+    from orbit_net._cluster.transactions.storage.encoding import AnyRecord
 
 
 Tables: TypeAlias = "Mapping[str, Callable[..., AnyRecord]]"

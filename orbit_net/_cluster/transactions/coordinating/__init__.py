@@ -1,0 +1,1 @@
+"""The coordinator of two-phase commit, around its core."""

@@ -1,0 +1,1 @@
+"""The built-in participants of two-phase commit, around their core."""

@@ -1,1 +1,0 @@
-"""Recovery for the two-phase commit participants that a program implements itself."""

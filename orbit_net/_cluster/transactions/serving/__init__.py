@@ -1,0 +1,1 @@
+"""Receives other nodes' transaction messages, checks them, and delivers them on this node."""
