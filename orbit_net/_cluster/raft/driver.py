@@ -95,7 +95,7 @@ class Driver:
         self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
         self._committed: EntryId | None = None
         """An entry that is known to be committed, until this node's log has committed it too."""
-        self._ticker = Ticker(config.tick, self._ask_turn)
+        self._ticker = Ticker(config.tick, self._on_tick)
         self._has_applied = False  # since the compactor last looked
         self._turn_due = False
         self._refused = 0
@@ -312,6 +312,11 @@ class Driver:
             await work()
         except Exception as error:  # noqa: BLE001 - as in a turn
             self._fail(error)
+
+    def _on_tick(self) -> None:
+        """Run a turn unless one is scheduled. On a busy event loop, waking another task would delay a heartbeat."""
+        if not (self._turn_due or self.stopped):
+            self._turn()
 
     def _ask_turn(self) -> None:
         self._turn_due = True

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import current_backend, resume_now, running_loop
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +35,7 @@ class Elapsed(NamedTuple):
 
 
 class Ticker:
-    """Counts ticks of ``interval`` seconds. While :meth:`run` runs, it calls ``wake`` at the planned tick."""
+    """Counts ticks of ``interval`` seconds. The task of :meth:`run` calls ``wake`` at the planned tick."""
 
     def __init__(self, interval: float, wake: Callable[[], None]) -> None:
         self._interval = interval
@@ -47,6 +47,7 @@ class Ticker:
         self._deadline = self._origin + interval
         self._has_expired = False
         self._callback: Any = None
+        self._future: Any = None
         self._scope: anyio.CancelScope | None = None
 
     @property
@@ -82,32 +83,43 @@ class Ticker:
             self._set_timer()
 
     def _set_timer(self) -> None:
-        if self._scope is None:
-            return
-        if self._loop.call_at is None:
+        if self._scope is not None:
             self._scope.deadline = self._deadline
-            return
-        # On asyncio, a callback is much cheaper than cancelling a task, and saves two iterations of a busy loop.
-        if self._callback is not None:
+        elif self._callback is not None:
+            assert self._loop.call_at is not None
             self._callback.cancel()
-        self._callback = self._loop.call_at(self._deadline, self._expire)
+            self._callback = self._loop.call_at(self._deadline, self._on_callback)
 
     def _expire(self) -> None:
         self._has_expired = True
         self._deadline = inf
-        self._wake()
+
+    def _on_callback(self) -> None:
+        self._expire()
+        if not self._future.done():
+            resume_now(self._future)
 
     async def run(self) -> None:
         """Keep the timer running until cancelled."""
+        if self._loop.call_at is None:
+            await self._run_on_scopes()
+            return
+        # On asyncio, a callback is much cheaper than a cancel scope, and a busy loop delays it by fewer iterations.
+        create_future = running_loop().create_future
+        self._callback = self._loop.call_at(self._deadline, self._on_callback)
         try:
             while True:
-                with anyio.CancelScope() as self._scope:
-                    if self._deadline < inf:
-                        self._set_timer()
-                    await anyio.sleep_forever()
-                if self._loop.clock() >= self._deadline:  # otherwise a turn has taken the tick, and planned the next
-                    self._expire()
+                self._future = create_future()
+                await self._future
+                self._wake()
         finally:
-            if self._callback is not None:
-                self._callback.cancel()
-            self._scope = self._callback = None
+            self._callback.cancel()
+            self._callback = None
+
+    async def _run_on_scopes(self) -> None:
+        while True:
+            with anyio.CancelScope(deadline=self._deadline) as self._scope:
+                await anyio.sleep_forever()
+            if self._loop.clock() >= self._deadline:  # otherwise a turn has taken the tick, and planned the next
+                self._expire()
+                self._wake()
