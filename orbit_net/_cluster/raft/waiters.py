@@ -144,6 +144,9 @@ class Waiters:
             if place > index and waiter.term < term:
                 del self.entries[place]
                 waiter.fail(ProposalDropped("the entry was discarded by the leader of a later term"))
+        self._fail_displaced(index, term)
+
+    def _fail_displaced(self, index: int, term: int) -> None:
         for waiter in self._displaced:
             if waiter.term < term and waiter.index >= index:
                 waiter.fail(ProposalDropped("the entry was overwritten by another leader"))
