@@ -7,24 +7,29 @@ their callers pass only values that are already validated.
 
 from __future__ import annotations
 
-from dataclasses import fields
+from dataclasses import MISSING, fields
 from functools import update_wrapper
-from itertools import repeat, starmap
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from itertools import repeat, starmap, takewhile
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
 Frozen = TypeVar("Frozen")
+Fields = ParamSpec("Fields")
 
 LONG_LIST: Final = 12
 """The length from which a :func:`list_builder` is faster than a :func:`builder`."""
 
 
-def builder(cls: type[Frozen]) -> Callable[..., Frozen]:
-    """Return a function that builds an instance of a dataclass with slots from the values of all its fields."""
+def builder(constructor: Callable[Fields, Frozen]) -> Callable[Fields, Frozen]:
+    """Return a function that builds an instance of a dataclass with slots from the values of its fields."""
+    cls: Any = constructor
     names = _field_names(cls)
-    return _compile(cls, names, {name: name for name in names})
+    build = _compile(cls, names, {name: name for name in names})
+    optional = list(takewhile(lambda field: field.default is not MISSING, reversed(fields(cls))))
+    build.__defaults__ = tuple(field.default for field in reversed(optional))
+    return build
 
 
 def list_builder(cls: type[Frozen]) -> Callable[..., list[Frozen]]:

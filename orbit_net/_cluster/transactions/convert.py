@@ -154,24 +154,7 @@ class TransactionOperationConverter:
     @staticmethod
     def from_proto(message: TransactionOperationProto) -> TransactionOperation:
         """Decode one operation of a transaction. Its data must be valid JSON."""
-        name = "TransactionOperationProto"
-        target = _actor(f"{name}.target_actor_type", message.target_actor_type, message.target_actor_key)
-        try:
-            return TransactionOperation.from_json(
-                message.operation_id,
-                target,
-                message.operation_type,
-                message.operation_data,
-                message.compensation_data,
-            )
-        except ConfigurationError as error:
-            field = "operation_type" if message.operation_id else "operation_id"
-            raise DecodeError(f"{name}.{field}: {error}") from error
-        except ValueError:
-            _json(f"{name}.operation_data", message.operation_data)
-            if message.compensation_data is not None:
-                _json(f"{name}.compensation_data", message.compensation_data)
-            raise
+        return _operations("TransactionOperationProto", [message])[0]
 
 
 def _json(field: str, text: str) -> Any:
@@ -288,39 +271,38 @@ def _id(field: str, part: Any) -> TransactionId:
     return required(f"{field}.transaction_id", TransactionIdConverter.from_proto, part.transaction_id)
 
 
-def _valid_operations(rows: list[TransactionOperationProto]) -> list[TransactionOperation] | None:
-    """Decode operations as their converter does, but return None where it might raise.
-
-    Consecutive operations of one actor share its reference.
-    """
-    operations = []
+def _operations(path: str, rows: list[TransactionOperationProto]) -> list[TransactionOperation]:
+    """Decode operations. An error starts with ``path``, in which ``{}`` stands for the operation's index."""
+    operations: list[TransactionOperation] = []
     actor = actor_type = key = None
     try:
         for row in rows:
+            # Consecutive operations of one actor share its reference.
             if actor is None or row.target_actor_key != key or row.target_actor_type != actor_type:
+                field = "target_actor_type"
                 actor_type = row.target_actor_type
                 key = row.target_actor_key
                 actor = reference_of(actor_type, key)
             name = row.operation_id
             kind = row.operation_type
             if not (name and kind and type(name) is str and type(kind) is str):
-                return None
-            text = row.operation_data
+                field = "operation_type" if name else "operation_id"
+                TransactionOperation(name, actor, kind)  # raises if they are invalid
+            field = "operation_data"
+            data = read_json(row.operation_data)
+            field = "compensation_data"
             undo_text = row.compensation_data
             undo = None if undo_text is None else read_json(undo_text)
-            operations.append(new_operation(name, actor, kind, read_json(text), undo, text, undo_text))
-    except (AttributeError, ConfigurationError, TypeError, ValueError):
-        return None
+            operations.append(new_operation(name, actor, kind, data, undo, row.operation_data, undo_text))
+    except ConfigurationError as error:
+        raise DecodeError(f"{path.format(len(operations))}.{field}: {error}") from error
+    except ValueError as error:
+        raise DecodeError(f"{path.format(len(operations))}.{field}: invalid JSON: {error}") from None
     return operations
 
 
 def _prepare(field: str, part: PrepareMessage) -> Prepare:
-    operations = _valid_operations(part.operations)
-    if operations is None:  # the converter names the invalid field
-        operations = [
-            required(f"{field}.operations[{place}]", TransactionOperationConverter.from_proto, operation)
-            for place, operation in enumerate(part.operations)
-        ]
+    operations = _operations(field + ".operations[{}]", part.operations)
     identity = _id(field, part)
     return built(f"{field}.timeout_ms", lambda: Prepare(identity, tuple(operations), part.timeout_ms / 1_000))
 

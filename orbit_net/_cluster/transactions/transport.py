@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit_net._base.public import set_module
-from orbit_net._cluster.model.frozen import builder, list_builder
+from orbit_net._cluster.model.frozen import list_builder, quick_constructor
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -18,9 +18,8 @@ from orbit_net._cluster.transactions.core.messages import (
     Read,
     StatusResponse,
     TransactionMessage,
-    TransactionOperation,
     Vote,
-    new_prepare,
+    split,
 )
 from orbit_net._cluster.transactions.transaction_id import name_of
 from orbit_net.errors import CallReset, NetworkError, RpcError
@@ -30,7 +29,6 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.client import RetryPolicy, TransportConfig
     from orbit_net.errors import OrbitError
 
@@ -99,36 +97,17 @@ def coordinator_of(node_id: NodeId) -> AddressableReference:
     return AddressableReference(COORDINATOR_TYPE, StringKey(str(node_id)))
 
 
-def for_each(message: TransactionMessage, targets: Sequence[AddressableReference]) -> Sequence[TransactionMessage]:
-    """Return each target's own message: the same one, except that a Prepare is split by actor."""
-    return message.for_each(targets) if isinstance(message, Prepare) else [message] * len(targets)
-
-
 def for_groups(
     message: TransactionMessage, groups: Sequence[Sequence[AddressableReference]]
 ) -> Sequence[TransactionMessage]:
-    """Return the message of each group of targets. A Prepare is split in one pass over its operations."""
+    """Return the message for each group of targets; see :func:`split`."""
     if not isinstance(message, Prepare):
-        return [message] * len(groups)
-    # The keys 42 and "42" have the same name, and may be in different groups.
-    receivers: dict[tuple[str, str], tuple[int, ...]] = {}
-    for index, group in enumerate(groups):
-        only_this = (index,)
-        for name in set(map(name_of, group)):
-            receivers[name] = receivers.get(name, ()) + only_this
-    kept: list[list[TransactionOperation]] = [[] for _ in groups]
-    for operation in message.operations:
-        for index in receivers.get(name_of(operation.target_actor), ()):
-            kept[index].append(operation)
-    return [new_prepare(message.transaction_id, tuple(own), message.timeout) for own in kept]
-
-
-def is_by_hand(sender: TransactionMessageSender | None, transaction_id: TransactionId) -> bool:
-    """Return whether ``sender`` has a message in flight for this manually coordinated transaction."""
-    return transaction_id in getattr(sender, "by_hand", ())
+        return [message] * len(groups)  # without the cost of their names
+    return split(message, [set(map(name_of, group)) for group in groups])
 
 
 @set_module("orbit_net.transactions")
+@quick_constructor
 @dataclass(frozen=True, slots=True)
 class Delivery:
     """The outcome of a transaction message for one addressed actor: an ``error``, a ``reply``, or both for a rejection.
@@ -141,7 +120,6 @@ class Delivery:
     processing_time: float = 0.0
 
 
-new_delivery: Final = builder(Delivery)
 new_deliveries: Final = list_builder(Delivery)
 
 

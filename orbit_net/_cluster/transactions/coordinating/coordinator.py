@@ -42,7 +42,8 @@ from orbit_net._cluster.transactions.core.records import Decided, history_of, st
 from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.report import Report, ReportedParticipants
-from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED, manual_state
+from orbit_net._cluster.transactions.sending.internals import manual_state
+from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED
 from orbit_net._cluster.transactions.storage.disk import DiskVoteLog
 from orbit_net._cluster.transactions.storage.journal import check_log
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
@@ -270,6 +271,41 @@ class TransactionAttempt:
         return f"<TransactionAttempt {self._owner.number}>"
 
 
+class _DispatchedCore(CoordinatorCore):
+    """The core, with what its ``dispatcher`` knows about the Prepares in flight."""
+
+    dispatcher: Dispatcher
+
+    def _describe(self, transaction_id: TransactionId, actors: list[AddressableReference]) -> str:
+        return self.dispatcher.describe(transaction_id, actors)
+
+    def _count_early_votes(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
+        effects: CoordinatorEffects = Effects()
+        result = self.dispatcher.partial_result(transaction.id)
+        for target, delivery in result.deliveries.items():
+            if isinstance(delivery.reply, Vote):
+                with suppress(TransactionRefused):  # it is logged when the broadcast ends
+                    effects = self.vote(delivery.reply, now)
+            elif delivery.error is not None:
+                effects = self.not_prepared(transaction.id, target, delivery.error, result)
+            if transaction.phase is not Phase.PREPARING:
+                break  # only the response that decides has effects
+        if transaction.phase is Phase.ABORTING:
+            self.dispatcher.hold_aborts(transaction.id)
+        return effects
+
+    def not_prepared(
+        self, identity: TransactionId, actor: AddressableReference, error: OrbitError, result: BroadcastResult
+    ) -> CoordinatorEffects:
+        """Abort a transaction whose Prepare has failed for an actor."""
+        transaction = self.transactions.get(identity)
+        if transaction is None or transaction.phase is not Phase.PREPARING:
+            return Effects()  # the first failed actor has aborted it, and each explanation may list all of them
+        reason, retryable = self.dispatcher.explain(identity, actor, error, result)
+        return self._veto(identity, actor, reason, anyio.current_time(), retryable=retryable)
+
+
 _ATTEMPTS: Final = 30.0
 """The default time limit for starting another attempt, in seconds."""
 
@@ -309,7 +345,7 @@ class TransactionCoordinator(Openable):
         if log is not None:
             check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
         self.config = config or TransactionConfig()
-        self._core = CoordinatorCore(node_id, self.config)
+        self._core = _DispatchedCore(node_id, self.config)
         self._sender = sender
         self._driver: CoreDriver[DecisionRecord] = CoreDriver(
             "a coordinator",
@@ -320,8 +356,7 @@ class TransactionCoordinator(Openable):
             failed=self._on_log_failed,
         )
         self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
-        self._core._describe = self._dispatcher.describe  # noqa: SLF001 - not public
-        self._core._count_early_votes = self._count_early_votes  # noqa: SLF001 - not public
+        self._core.dispatcher = self._dispatcher
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
         self._random = random
@@ -699,22 +734,6 @@ class TransactionCoordinator(Openable):
                 return
         self._dispatcher.send(outgoing, partial(self._on_delivered, outgoing))
 
-    def _count_early_votes(self, transaction: Transaction, now: float) -> CoordinatorEffects:
-        """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
-        effects: CoordinatorEffects = Effects()
-        result = self._dispatcher.partial_result(transaction.id)
-        for target, delivery in result.deliveries.items():
-            if isinstance(delivery.reply, Vote):
-                with suppress(TransactionRefused):  # it is logged when the broadcast ends
-                    effects = self._core.vote(delivery.reply, now)
-            elif delivery.error is not None:
-                effects = self._not_prepared(transaction.id, target, delivery.error, result)
-            if transaction.phase is not Phase.PREPARING:
-                break  # only the response that decides has effects
-        if transaction.phase is Phase.ABORTING:
-            self._dispatcher.hold_aborts(transaction.id)
-        return effects
-
     def _on_delivered(self, outgoing: Outgoing, result: BroadcastResult) -> None:
         identity = outgoing.message.transaction_id
         waiter = self._waiters.get(identity)
@@ -732,20 +751,11 @@ class TransactionCoordinator(Openable):
             if isinstance(delivery.reply, (Vote, Acknowledge)):
                 self._take(partial(self._answered, delivery.reply, outgoing.node, now))
             elif delivery.error is not None and isinstance(outgoing.message, Prepare):
-                self._take(partial(self._not_prepared, identity, target, delivery.error, result))
+                self._take(partial(self._core.not_prepared, identity, target, delivery.error, result))
             elif isinstance(delivery.error, OrbitTimeout):
                 has_timed_out = True
         if has_timed_out:
             self._dispatcher.extend(outgoing.message)
-
-    def _not_prepared(
-        self, identity: TransactionId, actor: AddressableReference, error: OrbitError, result: BroadcastResult
-    ) -> CoordinatorEffects:
-        transaction = self._core.transactions.get(identity)
-        if transaction is None or transaction.phase is not Phase.PREPARING:
-            return Effects()  # the first failed actor has aborted it, and each explanation may list all of them
-        reason, retryable = self._dispatcher.explain(identity, actor, error, result)
-        return self._core._veto(identity, actor, reason, anyio.current_time(), retryable=retryable)  # noqa: SLF001
 
     def _answered(self, message: Vote | Acknowledge, sender: NodeId | None, now: float) -> CoordinatorEffects:
         if isinstance(message, Vote):

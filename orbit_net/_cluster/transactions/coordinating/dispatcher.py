@@ -20,7 +20,7 @@ from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import Prepare
-from orbit_net._cluster.transactions.sending.grpc_transport import is_own_broadcast, own_kind
+from orbit_net._cluster.transactions.sending.internals import internals_of
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net._rpc.deadline import detached
 from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused
@@ -58,6 +58,7 @@ class Dispatcher:
     def __init__(self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], longest: float) -> None:
         self._sender = sender
         self._begin: BeginBroadcast | None = getattr(sender, "begin_broadcast", None)
+        self._internals = internals_of(sender) or internals_of(getattr(self._begin, "__self__", None))
         self._driver = driver
         self._longest = longest
         self._failing = LogRateLimiter(OUTAGE)
@@ -80,16 +81,17 @@ class Dispatcher:
 
     def _may_post(self) -> bool:
         """Return whether to use ``begin_broadcast``. Ours must not bypass a program's ``broadcast_message``."""
-        if is_own_broadcast(self._begin):
-            return is_own_broadcast(self._sender.broadcast_message)
+        internals = self._internals
+        if internals is not None and internals.is_original(self._begin):
+            return internals.is_original(self._sender.broadcast_message)
         return self._begin is not None
 
     def partial_result(self, transaction_id: TransactionId) -> BroadcastResult:
         """Return the responses so far to a Prepare in flight, unless a program's own method may yet change them."""
-        sender = own_kind(self._sender)
-        if sender is None or not (is_own_broadcast(sender.broadcast_message) and is_own_broadcast(self._begin)):
+        internals = self._internals
+        if internals is None or not (internals.is_original(self._begin) and self._may_post()):
             return BroadcastResult({})
-        responses = sender._responses.get(transaction_id.id, {})  # noqa: SLF001 - not public
+        responses = internals.responses.get(transaction_id.id, {})
         return BroadcastResult({target: each for target, each in responses.items() if each is not None})
 
     def hold_aborts(self, transaction_id: TransactionId) -> None:
@@ -118,8 +120,7 @@ class Dispatcher:
 
     def extend(self, decision: TransactionMessage) -> None:
         """Double the timeout of a decision that has timed out."""
-        sender = own_kind(self._sender)
-        limit = _REQUEST_TIMEOUT if sender is None else sender.pool.config.request_timeout
+        limit = _REQUEST_TIMEOUT if self._internals is None else self._internals.sender.pool.config.request_timeout
         self._extended[decision.transaction_id] = max(self._longest, min(2 * self._timeout(decision), limit))
 
     def _timeout(self, message: TransactionMessage) -> float:
@@ -156,9 +157,8 @@ class Dispatcher:
     def describe(self, transaction_id: TransactionId, actors: Sequence[AddressableReference]) -> str:
         """Name the actors whose votes are missing. Several on one node vote in one response, so name that node."""
         by_node: dict[NodeId | None, list[AddressableReference]] = {}
-        sender = own_kind(self._sender)
         for actor in actors:
-            node = None if sender is None else sender._node_of(transaction_id, actor)  # noqa: SLF001 - not public
+            node = None if self._internals is None else self._internals.node_of(transaction_id, actor)
             by_node.setdefault(node, []).append(actor)
         parts = []
         for node, group in by_node.items():

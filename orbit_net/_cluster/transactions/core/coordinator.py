@@ -40,7 +40,7 @@ from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from orbit_net._cluster.feature_settings import TransactionConfig
     from orbit_net._cluster.transactions.core.effects import News
@@ -131,10 +131,6 @@ class CoordinatorCore:
         self._queues = ActorQueues()
         self._horizon = 0
         """The number from which every commit of this log is in ``transactions`` or ``ended``."""
-        self._describe: Callable[[TransactionId, list[AddressableReference]], str] = _listed
-        """Names the participants whose votes are missing."""
-        self._count_early_votes: Callable[[Transaction, float], CoordinatorEffects] = lambda _, now: Effects()
-        """Passes this core the responses to a Prepare whose broadcast still waits for other nodes."""
 
     # --- application requests --------------------------------------------------------------------
 
@@ -391,6 +387,14 @@ class CoordinatorCore:
                 self._again(transaction, now)
         return early.then(Effects(now=tuple(messages), after=tuple(decisions), news=tuple(news)))
 
+    def _count_early_votes(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Process the responses to a Prepare whose broadcast has not ended. Only a subclass can know any."""
+        return Effects()
+
+    def _describe(self, transaction_id: TransactionId, actors: list[AddressableReference]) -> str:
+        """Name the participants whose votes are missing."""
+        return ", ".join(map(str, actors))
+
     def _lateness(self, transaction: Transaction) -> str:
         if transaction.phase is Phase.ACTIVE:
             return f"it was not committed within {self.config.idle_timeout:g} s"
@@ -554,7 +558,3 @@ class CoordinatorCore:
 
     def __repr__(self) -> str:
         return f"<CoordinatorCore {self.node}, {len(self.transactions)} transactions>"
-
-
-def _listed(transaction_id: TransactionId, actors: list[AddressableReference]) -> str:
-    return ", ".join(map(str, actors))

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar, cast
 
 from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Seconds, invalid_argument, seconds, settle
-from orbit_net._cluster.model.frozen import builder, list_builder
+from orbit_net._cluster.model.frozen import builder, list_builder, quick_constructor, replacer
 from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
 
 _MAX_SECONDS: Final = (1 << 63) / 1_000
@@ -212,25 +212,19 @@ class Prepare:
 
     def operations_of(self, targets: Iterable[AddressableReference]) -> tuple[TransactionOperation, ...]:
         """Return the operations of the given participants, in order."""
-        wanted = set(map(name_of, targets))
-        return tuple([operation for operation in self.operations if name_of(operation.target_actor) in wanted])
+        return split(self, [set(map(name_of, targets))])[0].operations
 
     def narrowed(self, targets: Iterable[AddressableReference]) -> Prepare:
         """Return a Prepare with only the operations of the given participants."""
-        kept = self.operations_of(targets)
-        return self if len(kept) == len(self.operations) else new_prepare(self.transaction_id, kept, self.timeout)
+        return split(self, [set(map(name_of, targets))])[0]
 
     def for_each(self, targets: Sequence[AddressableReference]) -> list[Prepare]:
         """Return one Prepare per participant, each with only that participant's operations."""
-        if len(targets) == 1:
-            return [self.narrowed(targets)]
-        own: dict[tuple[str, str], list[TransactionOperation]] = {}
-        for operation in self.operations:
-            own.setdefault(name_of(operation.target_actor), []).append(operation)
-        return [new_prepare(self.transaction_id, tuple(own.get(name_of(each), ())), self.timeout) for each in targets]
+        return split(self, [(name_of(target),) for target in targets])
 
 
 @set_module("orbit_net.transactions")
+@quick_constructor
 @dataclass(frozen=True, slots=True)
 class Vote:
     """A participant's two-phase commit vote, sent to the coordinator in response to :class:`Prepare`."""
@@ -258,6 +252,7 @@ class Abort:
 
 
 @set_module("orbit_net.transactions")
+@quick_constructor
 @dataclass(frozen=True, slots=True)
 class Acknowledge:
     """A participant's response to a commit or abort decision: it was applied, or the reason why it never can be."""
@@ -307,9 +302,32 @@ TransactionMessage: TypeAlias = (
 )
 """Any message of two-phase commit."""
 
-new_acknowledge: Final = builder(Acknowledge)
+Message = TypeVar("Message", bound=TransactionMessage)
+
 new_acknowledges: Final = list_builder(Acknowledge)
-new_operation: Final = builder(TransactionOperation)
-new_prepare: Final = builder(Prepare)
-new_vote: Final = builder(Vote)
 new_votes: Final = list_builder(Vote)
+new_operation: Final = cast(  # unlike the constructor, it also takes the two JSON texts
+    "Callable[[str, AddressableReference, str, Any, Any, str, str | None], TransactionOperation]",
+    builder(TransactionOperation),
+)
+_with_operations: Final = replacer(Prepare, "operations")
+
+
+def split(message: Message, groups: Sequence[Iterable[tuple[str, str]]]) -> list[Message]:
+    """Return the message for each group of distinct actor names. A Prepare keeps only that group's operations."""
+    if not isinstance(message, Prepare):
+        return [message] * len(groups)
+    kept: list[list[TransactionOperation]] = []
+    # The keys 42 and "42" have the same name, and may be in different groups.
+    receivers: dict[tuple[str, str], list[list[TransactionOperation]]] = {}
+    for group in groups:
+        own: list[TransactionOperation] = []
+        kept.append(own)
+        for name in group:
+            receivers.setdefault(name, []).append(own)
+    for operation in message.operations:
+        for own in receivers.get(name_of(operation.target_actor), ()):
+            own.append(operation)
+    total = len(message.operations)
+    parts = [message if len(own) == total else _with_operations(message, tuple(own)) for own in kept]
+    return cast("list[Message]", parts)

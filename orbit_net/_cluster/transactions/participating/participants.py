@@ -35,13 +35,12 @@ from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.participating.deletions import DeletionReview
 from orbit_net._cluster.transactions.participating.key_forms import KeyForms
-from orbit_net._cluster.transactions.sending.lookups import AfterLookup
+from orbit_net._cluster.transactions.sending.internals import ask_coordinator
 from orbit_net._cluster.transactions.sending.manual import UNDECIDED
 from orbit_net._cluster.transactions.storage.disk import DiskLog
 from orbit_net._cluster.transactions.storage.journal import check_log
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text, find_id
-from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import (
     ClusterError,
@@ -186,8 +185,6 @@ def _emit_unrequested(core: ParticipantCore, message: TransactionMessage) -> Non
         emit_response(core, message)
 
 
-_TIMEOUT = AfterLookup(5.0)
-"""Timeout of one query or acknowledgement, in seconds. It is repeated later."""
 _MAX_IN_FLIGHT = 1_000
 """Maximum messages in flight to coordinators. A dropped one is repeated later."""
 
@@ -549,7 +546,7 @@ class DurableParticipants(Openable):
         self, sender: TransactionMessageSender, node: NodeId, message: TransactionMessage
     ) -> TransactionMessage | None:
         try:
-            reply = await sender.send_message(coordinator_of(node), message, node=node, timeout=_TIMEOUT)
+            reply = await ask_coordinator(sender, node, message)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the message is repeated later
             self._not_reached(node, message, error)
             return None

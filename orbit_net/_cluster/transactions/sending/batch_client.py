@@ -1,9 +1,4 @@
-"""The client of the gRPC stream that batches the two-phase commit messages of many transactions to one node.
-
-Compared with unary calls, the stream saves 35 % of the CPU instructions that a whole transaction needs. With 64
-concurrent transactions, the saving rises to 66 %. Both were counted by cachegrind, for a coordinator and two
-participants with logs on disk.
-"""
+"""The client of the gRPC stream that batches the two-phase commit messages of many transactions to one node."""
 
 from __future__ import annotations
 
@@ -12,7 +7,7 @@ import math
 from collections import deque
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -24,22 +19,26 @@ from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.convert import TargetConverter, TransactionMessageConverter
-from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, new_acknowledge, new_vote
-from orbit_net._cluster.transactions.sending.response import PLAIN_YES, delivery_of
-from orbit_net._cluster.transactions.transaction_id import as_text, name_of
+from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare
+from orbit_net._cluster.transactions.sending.response import deliveries_of, delivery_of
+from orbit_net._cluster.transactions.transaction_id import name_of
 from orbit_net._cluster.transactions.transport import (
     MOST_TARGETS,
     BroadcastResult,
     Delivery,
     after_retries,
     for_groups,
-    new_delivery,
 )
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.deadline import detached
 from orbit_net.errors import ConnectionLost, DecodeError, NetworkError, OrbitError, RpcError
-from orbit_net.proto.orbit.transactions import ExchangeRequestProto, ExchangeRequestsProto
+from orbit_net.proto.orbit.transactions import (
+    BroadcastMessageResponse,
+    ExchangeRequestProto,
+    ExchangeRequestsProto,
+    TransactionMessageResponse,
+)
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub
 from orbit_net.status import Status
 
@@ -70,6 +69,8 @@ _MAX_AGE: Final = 600.0
 """Maximum age of a stream in seconds. Its replacement resolves the node's address again."""
 _SCAN_INTERVAL: Final = 0.01
 """Minimum seconds between two scans of the deadlines."""
+_AGREED: Final = TransactionMessageResponse(success=True, agreed=True)
+"""The result of each target of a request that the stream reports as done."""
 
 
 class Exchange:
@@ -236,21 +237,8 @@ def next_frame(waiting: deque[tuple[int, Part]], room: int, limit: float = math.
 Prepared: TypeAlias = "list[tuple[Exchange, int, NodeId, list[AddressableReference]]]"
 """For a transaction whose actors all voted yes: the exchange, request number, node and actors of each request."""
 
-
-class CallNode(Protocol):
-    """Sends a message to the actors of one node by a unary call."""
-
-    async def __call__(
-        self,
-        node: NodeId,
-        targets: list[AddressableReference],
-        message: TransactionMessage,
-        deadline: float,
-        found: dict[AddressableReference, Delivery],
-        *,
-        failed: OrbitError | None,
-    ) -> None:
-        """Record each target's outcome in ``found``. ``failed`` is the error of an earlier attempt, if any."""
+CallNode: TypeAlias = "Callable[[NodeMessage, float, OrbitError | None], Awaitable[list[Delivery]]]"
+"""Sends a part by a unary call, given its deadline and the error of an earlier attempt."""
 
 
 class NodeMessage:
@@ -288,16 +276,17 @@ class PostedBroadcast:
 
     ``take`` is called once: with the result when all nodes have responded, or with None after :meth:`cancel`.
     ``timeout`` covers all attempts from ``now``, and ``attempt_timeout`` the first. ``prepared`` records the requests
-    on which all actors voted yes, so that the commit can refer to them by number.
+    on which all actors voted yes, so that the commit can refer to them by number. ``responses`` gets each
+    outcome as it arrives.
     """
 
     __slots__ = (
         "_call",
-        "_found",
         "_left",
         "_message",
         "_milliseconds",
         "_parts",
+        "_responses",
         "_scopes",
         "_take",
         "_targets",
@@ -319,6 +308,7 @@ class PostedBroadcast:
         attempt_timeout: float,
         call: CallNode,
         tasks: TaskOwner,
+        responses: dict[AddressableReference, Delivery] | None = None,
     ) -> None:
         self.deadline = now + timeout
         self.attempt_deadline = now + attempt_timeout
@@ -332,7 +322,7 @@ class PostedBroadcast:
         self._call = call
         self._tasks = tasks
         self._scopes: list[anyio.CancelScope] = []
-        self._found: dict[AddressableReference, Delivery] = {}
+        self._responses = {} if responses is None else responses
         self._parts: list[NodeMessage] = []
         self._left = 0
 
@@ -398,7 +388,7 @@ class PostedBroadcast:
         """Process one node's response. None means that every target succeeded."""
         if answer is None:
             for target in part.targets:
-                self._found[target] = self._success(target)
+                self._responses[target] = delivery_of(_AGREED, target, self._message)
             self._end()
             return
         self.smooth = False
@@ -407,26 +397,15 @@ class PostedBroadcast:
         elif not answer.results:
             self.fall_back(part, None)
         else:
-            self._found.update(self._deliveries(part, answer))
+            self._responses.update(self._deliveries(part, answer))
             self._end()
 
-    def _success(self, target: AddressableReference) -> Delivery:
-        identity = self._message.transaction_id
-        if isinstance(self._message, Prepare):
-            return new_delivery(None, new_vote(identity, as_text(target), PLAIN_YES), 0.0)
-        return new_delivery(None, new_acknowledge(identity, as_text(target), success=True, error=None), 0.0)
-
     def _deliveries(self, part: NodeMessage, answer: ExchangeAnswerProto) -> dict[AddressableReference, Delivery]:
-        targets = part.targets
+        targets = self._in_order(part.targets, part.message)
         try:
-            if len(answer.results) != len(targets):
-                raise DecodeError(
-                    f"a batched transaction response has {len(answer.results)} results for {len(targets)} target actors"
-                )
-            return {
-                target: delivery_of(result, target, self._message)
-                for target, result in zip(self._in_order(targets, part.message), answer.results, strict=True)
-            }
+            deliveries = deliveries_of(BroadcastMessageResponse(results=answer.results), targets, self._message)
+            assert deliveries is not None  # there are results
+            return dict(zip(targets, deliveries, strict=True))
         except DecodeError as error:
             return dict.fromkeys(targets, Delivery(error))
 
@@ -447,13 +426,14 @@ class PostedBroadcast:
         if self._tasks.running:
             self._tasks.start_soon(self._fall_back, part, error)
         else:
-            self._found.update(dict.fromkeys(part.targets, Delivery(error or NetworkError("the sender is closed"))))
+            self._responses.update(dict.fromkeys(part.targets, Delivery(error or NetworkError("the sender is closed"))))
             self._end()
 
     async def _fall_back(self, part: NodeMessage, error: OrbitError | None) -> None:
         with anyio.CancelScope() as scope, detached():
             self._scopes.append(scope)
-            await self._call(part.node, part.targets, part.message, self.deadline, self._found, failed=error)
+            deliveries = await self._call(part, self.deadline, error)
+            self._responses.update(zip(part.targets, deliveries, strict=True))
         self._end()
 
     def _end(self) -> None:
@@ -466,7 +446,7 @@ class PostedBroadcast:
             self.prepared[self._message.transaction_id.id] = [
                 (part.exchange, part.number, part.node, part.targets) for part in self._parts
             ]
-        take(BroadcastResult(self._found))
+        take(BroadcastResult(self._responses))
         # Break the reference cycle with the parts, which would otherwise be left to the garbage collector.
         self._parts = []
 
@@ -563,6 +543,7 @@ class ExchangePool:
         *,
         node: NodeId | None,
         timeout: float,
+        responses: dict[AddressableReference, Delivery],
     ) -> PostedBroadcast | None:
         """Start a broadcast that calls ``take`` with its result. Returns None unless streams can reach all targets."""
         if len(targets) > MOST_TARGETS:
@@ -577,6 +558,7 @@ class ExchangePool:
             attempt_timeout=min(timeout, self._pool.config.request_timeout),
             call=self._call,
             tasks=self._tasks,
+            responses=responses,
         )
         if prepared is None or type(message) is not Commit or not posted.commit(prepared):
             exchanges = self._grouped(targets, node)

@@ -6,7 +6,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -27,8 +27,8 @@ from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
 from orbit_net._cluster.transactions.sending.batch_client import ExchangePool
-from orbit_net._cluster.transactions.sending.lookups import AfterLookup, TimedLookup
-from orbit_net._cluster.transactions.sending.manual import ManualTransactions
+from orbit_net._cluster.transactions.sending.internals import SenderInternals, timed_after_lookup
+from orbit_net._cluster.transactions.sending.lookups import TimedLookup
 from orbit_net._cluster.transactions.sending.response import deliveries_of, delivery_of
 from orbit_net._cluster.transactions.transaction_id import key_texts
 from orbit_net._cluster.transactions.transport import (
@@ -36,7 +36,6 @@ from orbit_net._cluster.transactions.transport import (
     BroadcastResult,
     Delivery,
     after_retries,
-    for_each,
     for_groups,
     retry_table,
 )
@@ -56,10 +55,10 @@ from orbit_net.security import tls_of
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
-    from orbit_net._cluster.transactions.sending.batch_client import PostedBroadcast
+    from orbit_net._cluster.transactions.sending.batch_client import NodeMessage, PostedBroadcast
     from orbit_net._cluster.transactions.sending.lookups import Owners
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.client.balancer.config import Balancing
@@ -107,12 +106,6 @@ class _NodePool(ConnectionPool):
 
     def _channel_settings(self) -> ChannelSettings:
         return noticing_silence(super()._channel_settings(), PeerKind.NODE)
-
-
-def own_kind(sender: object) -> GrpcTransactionMessageSender | None:
-    """Return a sender if it has the private parts of ours. A mock passes ``isinstance`` without them."""
-    is_ours = issubclass(type(sender), GrpcTransactionMessageSender)
-    return cast("GrpcTransactionMessageSender", sender) if is_ours else None
 
 
 @set_module("orbit_net.transactions")
@@ -174,15 +167,13 @@ class GrpcTransactionMessageSender(Openable):
         )
         self._retries = retry_table(self.pool.config)
         self._tasks = TaskOwner("a sender")
-        self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self._tasks, self._call_node)
+        self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self._tasks, self._fall_back)
         self.by_hand: dict[TransactionId, int] = {}
         """The messages in flight of each manually coordinated transaction, which participants may try to verify."""
-        self._manual = ManualTransactions()
         self._destinations: BoundedDict[TransactionId, dict[AddressableReference, NodeId]] = BoundedDict(
             _RECENT_PREPARES
         )
-        self._responses: dict[str, Mapping[AddressableReference, Delivery | None]] = {}
-        """By a transaction's UUID: the responses so far to its Prepare in flight."""
+        self._orbit_internals = SenderInternals(self, self._tasks, self._node_of, self._query_beside_pool, _BROADCASTS)
         self._unreached = KeyedLogRateLimiter()
         self._missed = KeyedLogRateLimiter()
         self._beside_pool: CallChannels | None = None
@@ -249,13 +240,13 @@ class GrpcTransactionMessageSender(Openable):
         limit = _TimeLimit(timeout, self.pool.config.request_timeout, now)
         actor = target
         if not message.transaction_id.log_id:
-            [actor] = self._manual.record(message, (target,), now)
+            [actor] = self._orbit_internals.manual.record(message, (target,), now)
         # Coordinators are addressed by node; they are not in the actor directory.
         if node is None:
             node, address = await self._lookup.locate(actor, limit.deadline)
-        elif isinstance(timeout, AfterLookup):
+        elif timed_after_lookup.get() is message:
             address = await self._lookup.address_of(node, now + _LOOKUP_TIMEOUT)
-            limit.deadline = anyio.current_time() + timeout
+            limit.deadline += anyio.current_time() - now
         else:
             address = await self._lookup.address_of(node, limit.deadline)
         # The pool's checkpoint keeps a caller that is already cancelled from sending.
@@ -318,37 +309,48 @@ class GrpcTransactionMessageSender(Openable):
             timeout: Limit over the lookups and all attempts, in seconds or as a timedelta.
         """
         try:
-            found: dict[AddressableReference, Any] = dict.fromkeys(targets)  # each gets its Delivery below
+            deliveries: dict[AddressableReference, Any] = dict.fromkeys(targets)  # each gets its Delivery below
         except TypeError:
             if isinstance(targets, Iterable):
                 raise
             raise invalid_argument("targets", targets, "a list of AddressableReference") from None
-        wanted = list(found)
+        wanted = list(deliveries)
         nodes = set() if node is None else {node}
+
+        async def send_resolved(owners: Owners) -> None:
+            by_node, failures = _grouped(wanted, owners)
+            deliveries.update(failures)
+            if by_node:
+                await send_groups(by_node)
+
+        async def send_groups(by_node: dict[NodeId, list[AddressableReference]]) -> None:
+            nodes.update(by_node)
+            self._record_destinations(by_node, message)
+            await gather(send_part, _parts(by_node, message))
+
+        async def send_part(owner: NodeId, group: list[AddressableReference], part: TransactionMessage) -> None:
+            outcomes = await self._call_node(owner, group, part, limit, policy)
+            deliveries.update(zip(group, outcomes, strict=True))
+
         if wanted:
             policy = self._retry_policy(message)
             now = current_backend().clock()
             limit = _TimeLimit(timeout, self.pool.config.request_timeout, now)
-            actors = wanted if message.transaction_id.log_id else self._manual.record(message, wanted, now)
-
-            async def send(owners: Owners) -> None:
-                by_node = _grouped(wanted, owners, found)
-                nodes.update(by_node)
-                await self._to_nodes(by_node, message, limit, found, policy)
-
+            internals = self._orbit_internals
+            actors = wanted if message.transaction_id.log_id else internals.manual.record(message, wanted, now)
             if isinstance(message, Prepare):
-                self._responses[message.transaction_id.id] = found
+                internals.responses[message.transaction_id.id] = deliveries
             try:
                 if node is None:
-                    await self._lookup.with_owners(actors, limit.deadline, send)
+                    await self._lookup.with_owners(actors, limit.deadline, send_resolved)
                 else:
-                    await self._to_nodes({node: wanted}, message, limit, found, policy)
+                    await send_groups({node: wanted})
             finally:
                 if isinstance(message, Prepare):
-                    self._responses.pop(message.transaction_id.id, None)
-        result = BroadcastResult(found)
+                    internals.responses.pop(message.transaction_id.id, None)
+        result = BroadcastResult(deliveries)
         self._log_broadcast(type(message).__name__, frozenset(nodes), result)
-        if not any(delivery.error is None for delivery in found.values()):
+        if not any(delivery.error is None for delivery in deliveries.values()):
             await failure_checkpoint()
         return result
 
@@ -400,14 +402,15 @@ class GrpcTransactionMessageSender(Openable):
         def on_result(result: BroadcastResult | None) -> None:
             assert posted is not None
             if isinstance(message, Prepare):
-                self._responses.pop(message.transaction_id.id, None)
+                self._orbit_internals.responses.pop(message.transaction_id.id, None)
             if result is not None and (self._unreached or not posted.smooth or _log.isEnabledFor(logging.INFO)):
                 self._log_broadcast(type(message).__name__, posted.nodes, result)
             take(result)
 
-        posted = self._exchanges.begin(targets, message, on_result, node=node, timeout=timeout)
+        responses: dict[AddressableReference, Delivery] = {}
+        posted = self._exchanges.begin(targets, message, on_result, node=node, timeout=timeout, responses=responses)
         if posted is not None and isinstance(message, Prepare):
-            self._responses[message.transaction_id.id] = posted._found  # noqa: SLF001 - not public
+            self._orbit_internals.responses[message.transaction_id.id] = responses
         return posted
 
     def _log_broadcast(self, kind: str, nodes: frozenset[NodeId], result: BroadcastResult) -> None:
@@ -436,30 +439,14 @@ class GrpcTransactionMessageSender(Openable):
         """Return the node to which a coordinator's recent Prepare for an actor went, or None."""
         return self._destinations.get(transaction_id, {}).get(actor) or self._lookup.cached_owner(actor)
 
-    async def _to_nodes(
-        self,
-        by_node: dict[NodeId, list[AddressableReference]],
-        message: TransactionMessage,
-        limit: _TimeLimit,
-        found: dict[AddressableReference, Delivery],
-        policy: RetryPolicy | None,
+    def _record_destinations(
+        self, by_node: dict[NodeId, list[AddressableReference]], message: TransactionMessage
     ) -> None:
-        """Send each node its part of a message concurrently, and record each target's outcome in ``found``."""
-        parts = [
-            (node, group[first : first + MOST_TARGETS])
-            for node, group in by_node.items()
-            for first in range(0, len(group), MOST_TARGETS)
-        ]
-        if not parts:
-            return
         identity = message.transaction_id
         if identity.log_id and isinstance(message, Prepare):
-            self._destinations[identity] = {target: node for node, group in parts for target in group}
+            self._destinations[identity] = {target: node for node, group in by_node.items() for target in group}
         elif self._destinations:
             self._destinations.pop(identity, None)
-        messages = for_groups(message, [group for _, group in parts])
-        requests = [(*part, own, limit, found, policy) for part, own in zip(parts, messages, strict=True)]
-        await gather(self._to_node, requests)
 
     async def _response(
         self,
@@ -486,16 +473,15 @@ class GrpcTransactionMessageSender(Openable):
                 if others:
                     self.by_hand[manual] = others
 
-    async def _to_node(
+    async def _call_node(
         self,
         node: NodeId,
         targets: list[AddressableReference],
         message: TransactionMessage,
         limit: _TimeLimit,
-        found: dict[AddressableReference, Delivery],
         policy: RetryPolicy | None,
-    ) -> None:
-        """Send a node its part of a message, and record each target's outcome in ``found``."""
+    ) -> list[Delivery]:
+        """Send a node its part of a message by a unary call, and return each target's outcome."""
         try:
             address = await self._lookup.address_of(node, limit.deadline)
             stub = TransactionServiceStub(await self.pool.get_connection(address))
@@ -508,11 +494,8 @@ class GrpcTransactionMessageSender(Openable):
             error = _contained(raised, node)
             _log.debug("failed to send %s to %s: %s", type(message).__name__, node, error)
             # The failure of the request applies to all its targets.
-            deliveries = [Delivery(error)] * len(targets)
-        if deliveries is None:
-            await self._one_by_one(node, targets, message, limit, found)
-        else:
-            found.update(zip(targets, deliveries, strict=True))
+            return [Delivery(error)] * len(targets)
+        return deliveries or await self._call_each(node, targets, message, limit)
 
     def _broadcast_request(
         self, targets: list[AddressableReference], message: TransactionMessage, limit: _TimeLimit
@@ -527,60 +510,41 @@ class GrpcTransactionMessageSender(Openable):
             accepts_agreed=True,
         )
 
-    async def _call_node(
-        self,
-        node: NodeId,
-        targets: list[AddressableReference],
-        message: TransactionMessage,
-        deadline: float,
-        found: dict[AddressableReference, Delivery],
-        *,
-        failed: OrbitError | None,
-    ) -> None:
-        """Deliver by a unary call what an exchange stream did not. A failed attempt there counts against the
-        retries.
-        """
-        policy = self._retries[type(message)]
+    async def _fall_back(self, part: NodeMessage, deadline: float, failed: OrbitError | None) -> list[Delivery]:
+        """Deliver by a unary call what a stream did not. An attempt that ``failed`` there counts as the first."""
+        policy = self._retries[type(part.message)]
         if failed is not None:
             pause = 0.0 if policy is None else policy.backoffs[0]
             if policy is None or not failed.retryable or deadline <= anyio.current_time() + pause:
-                found.update(dict.fromkeys(targets, Delivery(failed)))
-                return
+                return [Delivery(failed)] * len(part.targets)
             await anyio.sleep(pause)
             policy = _without_first(policy)
         now = anyio.current_time()
         limit = _TimeLimit(max(0.0, deadline - now), self.pool.config.request_timeout, now)
-        await self._to_node(node, targets, message, limit, found, policy)
+        return await self._call_node(part.node, part.targets, part.message, limit, policy)
 
-    async def _one_by_one(
-        self,
-        node: NodeId,
-        targets: list[AddressableReference],
-        message: TransactionMessage,
-        limit: _TimeLimit,
-        found: dict[AddressableReference, Delivery],
-    ) -> None:
+    async def _call_each(
+        self, node: NodeId, targets: list[AddressableReference], message: TransactionMessage, limit: _TimeLimit
+    ) -> list[Delivery]:
         """Resend to each target separately, for a node that reports only a failure count. Duplicates are harmless."""
+        deliveries: dict[AddressableReference, Delivery] = {}
 
         async def send(target: AddressableReference, own: TransactionMessage) -> None:
             try:
                 reply = await self.send_message(target, own, node=node, timeout=limit.remaining())
-                found[target] = Delivery(None, reply)
+                deliveries[target] = Delivery(None, reply)
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
-                found[target] = Delivery(_contained(error, node))
+                deliveries[target] = Delivery(_contained(error, node))
 
-        await gather(send, list(zip(targets, for_each(message, targets), strict=True)))
+        messages = for_groups(message, [[target] for target in targets])
+        await gather(send, list(zip(targets, messages, strict=True)))
+        return [deliveries[target] for target in targets]
 
     def __repr__(self) -> str:
         return f"<GrpcTransactionMessageSender of {self.node_id} over {self.pool!r}>"
 
 
 _BROADCASTS: Final = (GrpcTransactionMessageSender.broadcast_message, GrpcTransactionMessageSender.begin_broadcast)
-
-
-def is_own_broadcast(method: object) -> bool:
-    """Return whether a sender's broadcast method is ours, and not a program's override, patch or wrapper."""
-    return getattr(method, "__func__", None) in _BROADCASTS
 
 
 def _summary(result: BroadcastResult) -> str:
@@ -603,10 +567,23 @@ def _without_first(policy: RetryPolicy) -> RetryPolicy | None:
     return replace(policy, max_attempts=policy.max_attempts - 1, initial_backoff=delay)
 
 
+def _parts(
+    by_node: dict[NodeId, list[AddressableReference]], message: TransactionMessage
+) -> list[tuple[NodeId, list[AddressableReference], TransactionMessage]]:
+    """Return the node, the targets and the message of each request of a broadcast."""
+    nodes, groups = [], []
+    for node, targets in by_node.items():
+        for first in range(0, len(targets), MOST_TARGETS):
+            nodes.append(node)
+            groups.append(targets[first : first + MOST_TARGETS])
+    return list(zip(nodes, groups, for_groups(message, groups), strict=True))
+
+
 def _grouped(
-    targets: Sequence[AddressableReference], owners: Owners, found: dict[AddressableReference, Delivery]
-) -> dict[NodeId, list[AddressableReference]]:
-    """Group the resolved targets by node. Failed lookups are recorded in ``found``."""
+    targets: Sequence[AddressableReference], owners: Owners
+) -> tuple[dict[NodeId, list[AddressableReference]], dict[AddressableReference, Delivery]]:
+    """Return the resolved targets by node, and the outcomes of those whose lookup has failed."""
+    failures = {}
     groups: defaultdict[NodeId, list[AddressableReference]] = defaultdict(list)
     by_identity: dict[int, list[AddressableReference]] = {}  # hashing a NodeId takes a call
     for target, owner in zip(targets, owners, strict=True):
@@ -618,10 +595,10 @@ def _grouped(
         elif owner is None:
             continue
         elif hasattr(target, "addressable_type"):
-            found[target] = Delivery(owner)
+            failures[target] = Delivery(owner)
         else:
-            found[target] = Delivery(invalid_argument("target", target, "an AddressableReference"))
-    return groups
+            failures[target] = Delivery(invalid_argument("target", target, "an AddressableReference"))
+    return groups, failures
 
 
 def _contained(error: BaseException, node: NodeId) -> OrbitError:

@@ -26,12 +26,6 @@ Owners: TypeAlias = "list[NodeId | OrbitError | None]"
 """For each actor of a broadcast: its node, the error of its lookup, or None if it is not part of this batch."""
 
 
-class AfterLookup(float):
-    """A timeout that starts once the node is resolved, for a fixed one that a program cannot fit to its resolver."""
-
-    __slots__ = ()
-
-
 def lookup_timed_out(about: object) -> RpcError:
     """Return the error for a lookup that the resolver did not finish in time."""
     return RpcError(Status.DEADLINE_EXCEEDED, f"timed out waiting for the resolver to find {about}")

@@ -20,8 +20,6 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-import anyio
-
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, StateKind, TransactionState
 from orbit_net._cluster.transactions.transaction_id import name_of
@@ -32,7 +30,6 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.transaction_id import TransactionId
-    from orbit_net._cluster.transactions.transport import TransactionMessageSender
     from orbit_net.model import AddressableReference
 
 
@@ -148,9 +145,3 @@ def _names(targets: Sequence[AddressableReference]) -> list[tuple[str, str]]:
 def _with_key(targets: Sequence[AddressableReference], kind: type | tuple[type, ...]) -> list[AddressableReference]:
     """Return the targets with a kind of key. Some may be invalid, and have none."""
     return [target for target in targets if isinstance(getattr(target, "key", None), kind)]
-
-
-def manual_state(sender: TransactionMessageSender | None, transaction_id: TransactionId) -> TransactionState | None:
-    """Return the state of a manually coordinated transaction, or None if ``sender`` has no record of it."""
-    manual = getattr(sender, "_manual", None)  # a program's own sender has none
-    return manual.state(transaction_id, anyio.current_time()) if isinstance(manual, ManualTransactions) else None

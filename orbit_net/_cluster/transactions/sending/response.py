@@ -1,4 +1,4 @@
-"""Decodes each addressed actor's result from the responses of the gRPC transaction service."""
+"""Encodes and decodes each addressed actor's result in the responses of the gRPC transaction service."""
 
 from __future__ import annotations
 
@@ -9,32 +9,37 @@ from orbit_net._cluster.model.frozen import LONG_LIST
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
+    Acknowledge,
     Commit,
     Prepare,
     TransactionVote,
-    new_acknowledge,
+    Vote,
     new_acknowledges,
-    new_vote,
     new_votes,
 )
 from orbit_net._cluster.transactions.transaction_id import all_as_text, as_text
-from orbit_net._cluster.transactions.transport import Delivery, new_deliveries, new_delivery
+from orbit_net._cluster.transactions.transport import Delivery, new_deliveries
 from orbit_net.errors import DecodeError, TransactionRefused
+from orbit_net.proto.orbit.transactions import TransactionMessageResponse
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net.model import AddressableReference
-    from orbit_net.proto.orbit.transactions import (
-        BroadcastMessageResponse,
-        TransactionMessageProto,
-        TransactionMessageResponse,
-    )
+    from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, TransactionMessageProto
 
 
 PLAIN_YES: Final = TransactionVote.yes()
 """The vote for which a response only sets ``agreed``."""
+
+
+def result_of(reply: TransactionMessage | None, *, is_inline: bool = True) -> TransactionMessageResponse:
+    """Return the result for a target that has processed a message. It contains ``reply`` if ``is_inline``."""
+    part = TransactionMessageConverter.to_proto(reply) if is_inline and reply is not None else None
+    if isinstance(reply, Acknowledge) and not reply.success:  # Orbit-RS reads only the success flag
+        return TransactionMessageResponse(error_message=reply.error or "refused", reply=part)
+    return TransactionMessageResponse(success=True, reply=part)
 
 
 def delivery_of(
@@ -47,15 +52,15 @@ def delivery_of(
     elif response.agreed:
         kind = type(message)
         if kind is Prepare:
-            reply = new_vote(message.transaction_id, as_text(target), PLAIN_YES)
+            reply = Vote(message.transaction_id, as_text(target), PLAIN_YES)
         elif kind is Commit or kind is Abort:
-            reply = new_acknowledge(message.transaction_id, as_text(target), success=True, error=None)
+            reply = Acknowledge(message.transaction_id, as_text(target))
         else:
             raise DecodeError(f"TransactionMessageResponse.agreed: it does not answer a {kind.__name__}")
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
     if error is not None and response.retryable:
         error.retryable = True
-    return new_delivery(error, reply, response.processing_time_ms / 1_000)
+    return Delivery(error, reply, response.processing_time_ms / 1_000)
 
 
 def _reply(

@@ -30,10 +30,10 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
-from orbit_net._cluster.transactions.sending.lookups import AfterLookup, TimedLookup
-from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED, manual_state
+from orbit_net._cluster.transactions.sending.internals import ask_coordinator, manual_state
+from orbit_net._cluster.transactions.sending.lookups import TimedLookup
+from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED
 from orbit_net._cluster.transactions.transaction_id import as_text, references_of
-from orbit_net._cluster.transactions.transport import coordinator_of, is_by_hand
 from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError
 from orbit_net.net import Peer
 from orbit_net.security import MemberGate
@@ -55,8 +55,6 @@ Value = TypeVar("Value")
 
 _log = logging.getLogger("orbit_net.transactions")
 
-_TIMEOUT: Final = AfterLookup(5.0)
-"""Seconds to wait for a coordinator's response to a status query."""
 _CONCURRENT_CHECKS: Final = 64
 """Maximum concurrent queries to one coordinator. An unauthenticated peer can name it in any number of messages."""
 _CACHE_SIZE: Final = 4_096
@@ -84,7 +82,7 @@ async def state_for_participant(
     coordinator: CoordinatorPort, sender: TransactionMessageSender | None, identity: TransactionId
 ) -> TransactionState:
     """Return this node's response to a participant's status query. Raises :class:`OrbitError`."""
-    if is_by_hand(sender, identity):
+    if identity in getattr(sender, "by_hand", ()):  # public, so a program's own sender may have it
         return TransactionState(StateKind.PREPARING)
     state = await coordinator.get_transaction_state(identity)
     if state is NOT_COORDINATED:
@@ -192,8 +190,7 @@ class CoordinatorVerifier:
             return None if coordinator is None else await state_for_participant(coordinator, self._sender, identity)
         if self._sender is None:
             return None
-        question = QueryStatus(identity)
-        reply = await self._sender.send_message(coordinator_of(node), question, node=node, timeout=_TIMEOUT)
+        reply = await ask_coordinator(self._sender, node, QueryStatus(identity))
         return reply.state if isinstance(reply, StatusResponse) else None
 
     def __repr__(self) -> str:

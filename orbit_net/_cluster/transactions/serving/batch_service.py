@@ -16,10 +16,10 @@ from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
-from orbit_net._cluster.transactions.convert import TransactionMessageConverter
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
 from orbit_net._cluster.transactions.participating.participants import DurableParticipants
 from orbit_net._cluster.transactions.sending.batch_client import next_frame
+from orbit_net._cluster.transactions.sending.response import result_of
 from orbit_net._cluster.transactions.serving.authorization import targets_of
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
 from orbit_net._rpc.burst import Burst
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.serving.authorization import Caller
     from orbit_net._cluster.transactions.serving.service import TransactionService
     from orbit_net.model import AddressableReference
@@ -125,11 +125,6 @@ class _Request:
         for place, (actor, order) in enumerate(orders.items()):
             participants.obey(actor, order, partial(self._take, place), now)
 
-    def commit(self, participants: DurableParticipants, now: float) -> None:
-        """Commit the actors, which have all voted yes."""
-        self.prepares = False
-        self.ask(participants, dict.fromkeys(self.actors, Commit(self.identity)), now)
-
     def _take(self, place: int, answer: TransactionMessage | None) -> None:
         self.answers[place] = answer
         self.plain = self.plain and _is_plain(answer)
@@ -197,7 +192,8 @@ class _Session:
             self._answer(ExchangeAnswerProto(number=number))
         else:
             assert isinstance(participants, DurableParticipants)
-            request.commit(participants, self._now)
+            commit = Commit(request.identity)
+            _Request(self, number, commit).ask(participants, dict.fromkeys(request.actors, commit), self._now)
 
     def _handle_inline(self, caller: Caller, request: ExchangeRequestProto) -> bool:
         """Handle a request without a task. Returns False if it needs a remote check or its actors are not local."""
@@ -305,14 +301,12 @@ def _orders(message: TransactionMessage, targets: Sequence[Target]) -> Mapping[A
         return dict.fromkeys(targets_of([(each.actor_type, each.actor_key) for each in targets]), message)
     if not isinstance(message, Prepare) or targets:
         return None
-    own: dict[AddressableReference, list[TransactionOperation]] = {}
-    for operation in message.operations:
-        own.setdefault(operation.target_actor, []).append(operation)
-    if len(own) == 1:
-        return dict.fromkeys(own, message)
-    if len(own) > MOST_TARGETS:
+    actors = dict.fromkeys([operation.target_actor for operation in message.operations], message)
+    if len(actors) == 1:
+        return actors
+    if len(actors) > MOST_TARGETS:
         return None
-    return {actor: Prepare(message.transaction_id, tuple(some), message.timeout) for actor, some in own.items()}
+    return dict(zip(actors, message.for_each(list(actors)), strict=True))
 
 
 def _targets(request: ExchangeRequestProto) -> list[Target]:
@@ -329,9 +323,7 @@ def _result(
     """Return the result for one actor. A missing response is a failure."""
     if answer is None:
         return TransactionMessageResponse(error_message=f"{actor} failed", retryable=is_decision)
-    error = answer.error or "refused" if isinstance(answer, Acknowledge) and not answer.success else ""
-    reply = TransactionMessageConverter.to_proto(answer)
-    return TransactionMessageResponse(success=not error, error_message=error, reply=reply)
+    return result_of(answer)
 
 
 def _size(result: TransactionMessageResponse) -> int:

@@ -20,7 +20,6 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, TransactionVote
 from orbit_net._cluster.transactions.sending.manual import PARTLY_ABORTED
@@ -98,7 +97,7 @@ class Branches:
     def __init__(self) -> None:
         self.unfinished: OrderedDict[_Key, Branch] = OrderedDict()
         self.dropped = 0
-        self._committed: BoundedDict[_Key, bool] = BoundedDict(_RETAINED)
+        self._committed: OrderedDict[_Key, bool] = OrderedDict()  # hot path: a BoundedDict costs a call for each
         self._ended_in_scan: set[_Key] | None = None
 
     # --- requests --------------------------------------------------------------------------------
@@ -108,14 +107,16 @@ class Branches:
         identity = message.transaction_id
         key = _fields(identity), name
         is_committed = self._committed.get(key)
-        if not is_committed and _is_manual(identity):
+        branch = self.unfinished.get(key)
+        is_repeated = branch is not None or is_committed is not None
+        if is_repeated and not is_committed and _is_manual(identity):
             self._begin_attempt(key)
+            branch = self.unfinished.get(key)
         elif is_committed is False:
             return TransactionVote.no("the transaction has been aborted")
         if is_committed and identity.log_id:
             return TransactionVote.yes()
         due = now + message.timeout + _FIRST_DELAY
-        branch = self.unfinished.get(key)
         if branch is None:
             branch = Branch(key, identity, name, due)
             # A program may use the ID of a manual commit again. Only its participant can tell that from a duplicate.
@@ -159,23 +160,25 @@ class Branches:
         branch = self.unfinished.get(key)
         commits = isinstance(decision, Commit)
         is_unprepared_commit = commits and branch is None and not identity.log_id
-        if key not in self._committed and not is_unprepared_commit and len(name[1]) <= _MAX_KEY:
-            self._committed[key] = commits
+        if not is_unprepared_commit and len(name[1]) <= _MAX_KEY:
+            self._committed.setdefault(key, commits)
+            if len(self._committed) > _RETAINED:
+                self._committed.popitem(last=False)
         if branch is None:
             return None
         branch.decision = decision
         branch.deciding += 1
         return branch
 
-    def end_decision(self, branch: Branch, now: float, *, is_final: bool) -> None:
+    def end_decision(self, branch: Branch, clock: Callable[[], float], *, is_final: bool) -> None:
         """Record the end of ``commit`` or ``abort``. Unless it is final, it is repeated when the branch is due."""
         branch.deciding -= 1
         if not is_final:
-            branch.due = now + branch.delay
+            branch.due = clock() + branch.delay
         elif branch.repeats and isinstance(branch.decision, Abort):
             branch.repeats -= 1
             branch.may_be_prepared = False
-            branch.due = now + branch.delay
+            branch.due = clock() + branch.delay
         else:
             self.end(branch)
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.tasks import TaskOwner, start_shared
 from orbit_net._base.aio.user_errors import reraise_for_caller
@@ -35,11 +36,10 @@ from orbit_net._cluster.transactions.core.messages import (
     VoteKind,
 )
 from orbit_net._cluster.transactions.participating.participants import DurableParticipant
-from orbit_net._cluster.transactions.sending.lookups import AfterLookup
+from orbit_net._cluster.transactions.sending.internals import ask_coordinator, internals_of
 from orbit_net._cluster.transactions.serving.authorization import state_for_participant
 from orbit_net._cluster.transactions.serving.branches import MAX_BRANCHES, Branch, Branches, decision_of
 from orbit_net._cluster.transactions.transaction_id import NAME_PREFIX, TransactionId, name_of, reference_of
-from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net._rpc.server.call import watch_connection
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError, TransactionRefused
 
@@ -59,8 +59,6 @@ _TICK: Final = 0.5
 """Seconds between checks for due branches. Polling spares each transaction a timer."""
 _SCAN_INTERVAL: Final = 5.0
 """Seconds between scans of the program's database: one cheap query, and a short time for a forgotten row lock."""
-_QUERY_TIMEOUT: Final = AfterLookup(5.0)
-"""Seconds for a status query, as for the built-in participants."""
 _CALL_TIMEOUT: Final = 30.0
 """Seconds for a method of the program: the default ``request_timeout``."""
 _SHIELDED_TIMEOUT: Final = 2.0
@@ -104,7 +102,7 @@ class Recovery:
             return await participant.prepare(identity, message.operations, message.timeout)
         if self._executing:
             await self._wait_for_execution(identity, name)
-        branch = self._branches.begin_prepare(name, message, anyio.current_time())
+        branch = self._branches.begin_prepare(name, message, current_backend().clock())
         if not isinstance(branch, Branch):
             return branch
         if identity.log_id:  # a manual transaction may outlive its sender
@@ -130,17 +128,16 @@ class Recovery:
             await self._execute_shielded(branch, decision)
         return TransactionVote.no("the transaction has been aborted") if isinstance(decision, Abort) else vote
 
-    async def decide(self, participant: TransactionParticipant, name: Name, decision: Decision) -> None:
-        """Commit or abort a participant. Its exceptions propagate."""
-        if self._executing:
-            await self._wait_for_execution(decision.transaction_id, name)
-        await self._decide(participant, name, decision)
-
     async def _wait_for_execution(self, identity: TransactionId, name: Name) -> None:
         while (ended := self._executing.get((identity, name))) is not None:
             await ended.wait()
 
-    async def _decide(self, participant: TransactionParticipant, name: Name, decision: Decision) -> None:
+    async def decide(
+        self, participant: TransactionParticipant, name: Name, decision: Decision, *, is_recovery: bool = False
+    ) -> None:
+        """Commit or abort a participant, after any such call by recovery. Its exceptions propagate."""
+        if self._executing and not is_recovery:
+            await self._wait_for_execution(decision.transaction_id, name)
         branch = None
         if type(participant) is not DurableParticipant:
             branch = self._branches.begin_decision(name, decision)
@@ -162,7 +159,7 @@ class Recovery:
             raise
         finally:
             if branch is not None:
-                self._branches.end_decision(branch, anyio.current_time(), is_final=is_final)
+                self._branches.end_decision(branch, anyio.current_time, is_final=is_final)
 
     # --- the operator ----------------------------------------------------------------------------
 
@@ -270,8 +267,8 @@ class Recovery:
         if not self._branches.unfinished or (self._watcher is not None and self._watcher.running):
             return
         owners = self._owners
-        if not owners and isinstance(of_sender := getattr(self._sender, "_tasks", None), TaskOwner):
-            owners = [of_sender]
+        if not owners and (internals := internals_of(self._sender)):
+            owners = [internals.tasks]
         for owner in owners:
             if owner.running:
                 with suppress(ConfigurationError, RuntimeError):  # it belongs to another event loop
@@ -364,7 +361,7 @@ class Recovery:
                         return StatusResponse(identity, await state_for_participant(local, sender, identity))
                     await local.receive(message, node)
                 elif sender is not None:
-                    return await sender.send_message(coordinator_of(node), message, node=node, timeout=_QUERY_TIMEOUT)
+                    return await ask_coordinator(sender, node, message)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
             reraise_for_caller(error)
             now = anyio.current_time()
@@ -385,7 +382,7 @@ class Recovery:
             self._executing[key] = anyio.Event()
             try:
                 with anyio.fail_after(_CALL_TIMEOUT):
-                    await self._decide(self._participant(branch), branch.name, decision)
+                    await self.decide(self._participant(branch), branch.name, decision, is_recovery=True)
             finally:
                 self._executing.pop(key).set()
         except BaseException as error:  # noqa: BLE001 - a participant may raise anything

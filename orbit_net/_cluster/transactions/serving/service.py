@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
+from functools import partial
 from itertools import repeat
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -25,7 +26,6 @@ from orbit_net._cluster.model.convert import required
 from orbit_net._cluster.transactions.behaviour import ParticipantRegistry, ReadableParticipant, registered_by_name
 from orbit_net._cluster.transactions.convert import (
     TransactionIdConverter,
-    TransactionMessageConverter,
     TransactionStateConverter,
 )
 from orbit_net._cluster.transactions.core.messages import (
@@ -40,9 +40,10 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     TransactionVote,
     Vote,
+    split,
 )
 from orbit_net._cluster.transactions.participating.participants import DurableParticipants
-from orbit_net._cluster.transactions.sending.response import PLAIN_YES
+from orbit_net._cluster.transactions.sending.response import PLAIN_YES, result_of
 from orbit_net._cluster.transactions.serving.authorization import (
     TransactionGate,
     checked,
@@ -51,12 +52,11 @@ from orbit_net._cluster.transactions.serving.authorization import (
 )
 from orbit_net._cluster.transactions.serving.batch_service import ExchangeService
 from orbit_net._cluster.transactions.serving.recovery import Recovery
-from orbit_net._cluster.transactions.transaction_id import as_text, find_id, name_of, reference_of
+from orbit_net._cluster.transactions.transaction_id import find_id, reference_of
 from orbit_net._cluster.transactions.transport import (
     COORDINATOR_TYPE,
     MOST_TARGETS,
     coordinator_of,
-    for_each,
 )
 from orbit_net._rpc.codec.generators.lists import new_messages
 from orbit_net.errors import InvocationFailed, OrbitError, TransactionRefused
@@ -102,6 +102,7 @@ _CONCURRENT_TARGETS: Final = 64
 _INTERRUPTED_TARGETS: Final = 10 * MOST_TARGETS
 """Maximum targets that are remembered as interrupted: those of ten full requests, in about 1 MB."""
 
+_DECISIONS: Final = (Commit, Abort)
 _PARTICIPANTS = (
     Method("find", ("reference",), is_required=False),
     Method("knowing", ("transaction_id",), is_plain=False, is_required=False),
@@ -161,7 +162,7 @@ class TransactionService(TransactionServiceBase):
         self._branch_recovery = Recovery(self, sender)
         self._unreached = KeyedLogRateLimiter()
         self._interrupted: BoundedDict[int, float] = BoundedDict(_INTERRUPTED_TARGETS)
-        """By the hash of a target's name: when a broadcast ended while it waited for that target."""
+        """By the hash of a target's name: when a delivery began that its request did not outlast."""
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handlers of this service and of the batching exchange stream."""
@@ -231,8 +232,10 @@ class TransactionService(TransactionServiceBase):
         [reference] = targets_of([name])
         if self._elsewhere(reference, message):
             raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
-        [own] = for_each(message, [reference])
-        return _result_of(await self._deliver(reference, name, own, sender, request))
+        [own] = split(message, [(name,)])
+        results = {name: TransactionMessageResponse(success=True, agreed=True)}
+        await self._deliver(deque([(name, own)]), results, sender, request)
+        return results[name]
 
     async def broadcast_transaction_message(self, request: BroadcastMessageRequest) -> BroadcastMessageResponse:
         """Deliver one two-phase commit message to several actors concurrently, and return each one's result.
@@ -244,22 +247,9 @@ class TransactionService(TransactionServiceBase):
             raise GRPCError(Status.INVALID_ARGUMENT, f"BroadcastMessageRequest.targets: {text}")
         sender, message = await self.gate.read(request, self.participants, self.coordinator)
         names = [(each.actor_type, each.actor_key) for each in request.targets]
-        answers = await self._deliver_all(names, message, sender, request)
-        if len(answers) == len(names) and set(map(type, answers.values())) == {int}:
-            results = new_messages(
-                TransactionMessageResponse,
-                success=repeat(True),
-                processing_time_ms=answers.values(),
-                agreed=repeat(True),
-            )
-            return BroadcastMessageResponse(successful_sends=len(results), results=results)
-        by_name = {name: _result_of(outcome) for name, outcome in answers.items()}
-        results = [by_name[name] for name in names]
-        failed = [
-            f"{each.actor_type}/{each.actor_key}: {result.error_message}"
-            for each, result in zip(request.targets, results, strict=True)
-            if not result.success
-        ]
+        results = await self._deliver_all(names, message, sender, request)
+        rows = zip(names, results, strict=True)
+        failed = [f"{'/'.join(name)}: {result.error_message}" for name, result in rows if not result.success]
         return BroadcastMessageResponse(
             successful_sends=len(results) - len(failed), failed_sends=len(failed), errors=failed, results=results
         )
@@ -328,100 +318,71 @@ class TransactionService(TransactionServiceBase):
 
     async def _deliver_all(
         self, names: list[Name], message: TransactionMessage, sender: NodeId, request: BroadcastMessageRequest
-    ) -> dict[Name, Any]:
-        """Deliver a message to the targets of a broadcast, and return each one's result as :meth:`_deliver` does."""
-        answers: dict[Name, Any] = dict.fromkeys(names)  # deliver once to a target that is listed twice
-        # Hot path: a registry finds its participants by name, and a brief Commit needs no references otherwise.
-        is_brief = request.inline_reply and request.accepts_agreed
-        brief_commit = message if is_brief and type(message) is Commit else None
-        registered = registered_by_name(self.participants)
-        others = [name for name in answers if brief_commit is None or name not in registered]
-        targets = targets_of(others)
-        orders = dict(zip(others, zip(targets, for_each(message, targets), strict=True), strict=True))
-        queue = deque(answers)
-        interrupted = self._interrupted
-        if interrupted and len(queue) > _CONCURRENT_TARGETS:
+    ) -> list[TransactionMessageResponse]:
+        """Deliver a message to the targets of a broadcast, and return each one's result."""
+        if "" in dict(names):  # only an empty type makes a name invalid
+            targets_of(names)
+        agreed = new_messages(TransactionMessageResponse, success=repeat(True, len(names)), agreed=repeat(True))
+        results = dict(zip(names, agreed, strict=True))  # deliver once to a target that is listed twice
+        queue = deque(zip(results, split(message, list(zip(results))), strict=True))
+        if self._interrupted and len(queue) > _CONCURRENT_TARGETS:
             # Hung participants go last. Otherwise they would fill all places in every retry, and starve the others.
-            queue = deque(sorted(queue, key=lambda name: interrupted.get(hash(name), -inf)))
-
-        async def deliver() -> None:
-            while queue:
-                name = queue.popleft()
-                try:
-                    participant = registered.get(name)
-                    if participant is None or brief_commit is None:
-                        target, own = orders.get(name) or (reference_of(*name), message)  # it was removed meanwhile
-                        answers[name] = await self._deliver(target, name, own, sender, request, participant=participant)
-                    else:
-                        began = self._clock()
-                        try:
-                            await self._branch_recovery.decide(participant, name, brief_commit)
-                            answers[name] = int((self._clock() - began) * 1_000)
-                        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
-                            answers[name] = self._failed_commit(raised, reference_of(*name), brief_commit, began)
-                except anyio.get_cancelled_exc_class():
-                    interrupted[hash(name)] = anyio.current_time()
-                    raise
-                if interrupted:
-                    interrupted.pop(hash(name), None)
-
-        await drain(deliver, queue, _CONCURRENT_TARGETS)
-        return answers
-
-    def _failed_commit(
-        self, raised: BaseException, target: AddressableReference, message: Commit, began: float
-    ) -> TransactionMessageResponse:
-        """Return what :meth:`_deliver` does for an exception of ``commit``."""
-        if isinstance(raised, TransactionRefused):
-            reply = Acknowledge(message.transaction_id, target, success=False, error=str(raised))
-            return self._response(str(raised), reply, began)
-        try:
-            return self._response(self._error_text(raised, target, message), None, began, retryable=True)
-        finally:
-            del raised  # avoids a reference cycle with this frame
+            queue = deque(sorted(queue, key=lambda item: self._interrupted.get(hash(item[0]), -inf)))
+        await drain(partial(self._deliver, queue, results, sender, request), queue, _CONCURRENT_TARGETS)
+        if len(results) == len(names):
+            return list(results.values())
+        return [results[name] for name in names]
 
     async def _deliver(
         self,
-        target: AddressableReference,
-        name: Name,
-        message: TransactionMessage,
+        queue: deque[tuple[Name, TransactionMessage]],
+        results: dict[Name, TransactionMessageResponse],
         sender: NodeId,
         request: TransactionMessageRequest | BroadcastMessageRequest,
-        *,
-        participant: TransactionParticipant | None = None,
-    ) -> TransactionMessageResponse | int:
-        """Deliver a message to one target and return the result. The target's errors are reported, not raised.
+    ) -> None:
+        """Deliver a request's message to each target in ``queue``. Their errors are reported, not raised.
 
-        A result that only agrees is returned as its processing time in milliseconds; see :func:`_result_of`.
-        ``participant`` is the target's, if the caller has found it.
+        Hot path: each of the ``results`` starts as ``agreed``, so the usual target needs no reply and no reference.
         """
-        began, inline = self._clock(), request.inline_reply
-        reply: TransactionMessage | None = None
-        retryable = False
-        try:
-            # A usual reply is not built if the response only needs to set ``agreed``.
-            brief = inline and request.accepts_agreed
-            identity = message.transaction_id
-            if isinstance(message, Prepare):
-                vote = await self._branch_recovery.prepare(participant or self._participant(target), name, message)
-                if not (brief and isinstance(vote, TransactionVote) and vote == PLAIN_YES):
-                    reply = Vote(identity, target, _checked_type(vote, TransactionVote))
-            elif isinstance(message, (Commit, Abort)):
-                order = self._branch_recovery.decide(participant or self._participant(target), name, message)
-                reply = await _acknowledged(identity, target, order, brief=brief)
-            else:
-                brief = False
-                reply = await self._dispatch(target, message, sender)
-            if brief and reply is None:
-                return int((self._clock() - began) * 1_000)
-            if not inline and reply is not None:
-                await self._answer(reply, coordinated=self._is_for_coordinator(target, message))
-            # Orbit-RS reads only the success flag, not the reply.
-            error = reply.error or "" if isinstance(reply, Acknowledge) and not reply.success else ""
-        except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
-            error = self._error_text(raised, target, message)
-            retryable = isinstance(message, (Commit, Abort)) and not isinstance(raised, TransactionRefused)
-        return self._response(error, reply if inline else None, began, retryable=retryable)
+        registered = registered_by_name(self.participants)
+        is_brief = request.inline_reply and request.accepts_agreed
+        while queue:
+            name, message = queue.popleft()
+            began = self._clock()
+            if type(message) is StatusResponse:
+                is_brief = False
+                message = _decision_in(message) or message
+            reply: TransactionMessage | None = None
+            try:
+                if isinstance(message, _DECISIONS):
+                    participant = registered.get(name) or self._participant(reference_of(*name))
+                    try:
+                        await self._branch_recovery.decide(participant, name, message)
+                        reply = None if is_brief else Acknowledge(message.transaction_id, reference_of(*name))
+                    # Other exceptions get no acknowledgement, so the coordinator resends the decision.
+                    except TransactionRefused as error:
+                        reply = Acknowledge(message.transaction_id, reference_of(*name), False, str(error))
+                elif isinstance(message, Prepare):
+                    participant = registered.get(name) or self._participant(reference_of(*name))
+                    vote = await self._branch_recovery.prepare(participant, name, message)
+                    if not (is_brief and isinstance(vote, TransactionVote) and vote == PLAIN_YES):
+                        reply = Vote(message.transaction_id, reference_of(*name), _checked_type(vote, TransactionVote))
+                else:
+                    is_brief = False
+                    reply = await self._dispatch(reference_of(*name), message, sender)
+                if reply is not None and not request.inline_reply:
+                    await self._answer(reply, coordinated=self._is_for_coordinator(reference_of(*name), message))
+                if reply is not None or not is_brief:
+                    results[name] = result_of(reply, is_inline=request.inline_reply)
+            except BaseException as raised:  # noqa: BLE001 - a participant may raise anything
+                self._interrupted[hash(name)] = began  # it stays only if the exception propagates
+                results[name] = TransactionMessageResponse(
+                    error_message=self._error_text(raised, reference_of(*name), message),
+                    retryable=isinstance(message, _DECISIONS) and not isinstance(raised, TransactionRefused),
+                )
+            results[name].processing_time_ms = int((self._clock() - began) * 1_000)
+            if self._interrupted:
+                self._interrupted.pop(hash(name), None)
 
     def _error_text(self, raised: BaseException, target: AddressableReference, message: TransactionMessage) -> str:
         """Return the text that the peer gets for a target's exception. The details stay in the log.
@@ -437,17 +398,6 @@ class TransactionService(TransactionServiceBase):
         finally:
             del raised  # avoids a reference cycle with this frame
         return f"{target} failed"
-
-    def _response(
-        self, error: str, reply: TransactionMessage | None, began: float, *, retryable: bool = False
-    ) -> TransactionMessageResponse:
-        return TransactionMessageResponse(
-            success=not error,
-            error_message=error,
-            processing_time_ms=int((self._clock() - began) * 1_000),
-            reply=None if reply is None else TransactionMessageConverter.to_proto(reply),
-            retryable=retryable,
-        )
 
     async def _dispatch(
         self,
@@ -481,23 +431,9 @@ class TransactionService(TransactionServiceBase):
                     f"{target} rejected a transaction message: it is the response to a transactional read, not a "
                     "request"
                 )
-            case StatusResponse(state=state):
-                return await self._on_status(target, identity, state)
-
-    async def _on_status(
-        self, target: AddressableReference, identity: TransactionId, state: TransactionState
-    ) -> TransactionMessage | None:
-        """Process a coordinator's response to a participant's query. An undecided state changes nothing."""
-        participant = self._participant(target)
-        decision: Commit | Abort
-        if state.kind.commits:
-            decision = Commit(identity)
-        elif state.kind.aborts:
-            decision = Abort(identity, state.details or "aborted")
-        else:
-            return None
-        order = self._branch_recovery.decide(participant, name_of(target), decision)
-        return await _acknowledged(identity, target, order)
+            case StatusResponse():  # it has no decision, and changes nothing
+                self._participant(target)
+                return None
 
     async def _answer(self, reply: TransactionMessage, *, coordinated: bool) -> None:
         """Send a reply as a separate message. ``coordinated`` is whether it comes from the local coordinator."""
@@ -549,25 +485,13 @@ class TransactionService(TransactionServiceBase):
         return f"<TransactionService of {self.node_id}, {self.participants!r}>"
 
 
-def _result_of(outcome: TransactionMessageResponse | int) -> TransactionMessageResponse:
-    """Return the response for the outcome of a delivery."""
-    # Hot path: keywords would double the cost of the constructor.
-    return TransactionMessageResponse(True, "", outcome, None, True) if isinstance(outcome, int) else outcome
-
-
-async def _acknowledged(
-    identity: TransactionId, target: AddressableReference, order: Awaitable[None], *, brief: bool = False
-) -> Acknowledge | None:
-    """Execute a decision. Only a permanent rejection becomes a negative acknowledgement.
-
-    With ``brief``, a positive acknowledgement is returned as None.
-    """
-    try:
-        await order
-    # Other exceptions propagate without an acknowledgement, so the coordinator resends the decision.
-    except TransactionRefused as error:
-        return Acknowledge(identity, as_text(target), success=False, error=str(error))
-    return None if brief else Acknowledge(identity, as_text(target))
+def _decision_in(response: StatusResponse) -> Commit | Abort | None:
+    """Return the decision that a coordinator's response to a participant's query reports, if any."""
+    if response.state.kind.commits:
+        return Commit(response.transaction_id)
+    if response.state.kind.aborts:
+        return Abort(response.transaction_id, response.state.details or "aborted")
+    return None
 
 
 def _checked_type(given: Any, kind: type[T]) -> T:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from orbit_net._base.actor_methods import ACTOR_METHODS
 from orbit_net._base.aio.failing_loops import count_failure
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.betterproto_compat import CallMaker
@@ -38,9 +39,6 @@ Reply = TypeVar("Reply")
 _OK: Final = Status.OK
 _UNANSWERED: Final = frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED})
 """The statuses that count as circuit breaker failures. Any other shows that the endpoint is responding."""
-_ACTOR_METHODS: Final = "/orbit.transactions.TransactionService/"
-"""The prefix of the methods that address single actors. Their timeouts may be the fault of one actor, so they count as
-circuit breaker failures only if the node is silent too. Halfway to its timeout, such a call has the node checked."""
 
 
 class PooledCall:
@@ -91,7 +89,8 @@ class PooledCall:
         self._was_delayed = False
         """Whether it has spent a part of its timeout behind other probes."""
         self._rejection: str | None = None
-        self._is_for_actor = method.startswith(_ACTOR_METHODS)
+        self._is_for_actor = method.startswith(ACTOR_METHODS)
+        """Whether a timeout may be one actor's fault. It then counts only if the node fails a check halfway to it."""
         self._submitted_at = 0.0
         self._check: Timer | None = None
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
-from orbit_net._cluster.transactions.coordinating.coordinator import OutcomeWaiter
+from orbit_net._cluster.transactions.coordinating.coordinator import OutcomeWaiter, _DispatchedCore
 from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
-from orbit_net._cluster.transactions.core.messages import Prepare
 from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.sending.batch_client import NodeMessage, PostedBroadcast
@@ -176,7 +175,7 @@ BUGS = {
         "isinstance(delivery.reply, Vote)",
     ),
     "an abort by an early vote is not executed": Bug(
-        TransactionCoordinator, "_count_early_votes", "return effects", "return Effects()"
+        _DispatchedCore, "_count_early_votes", "return effects", "return Effects()"
     ),
     "an Abort is held for ever": Bug(Dispatcher, "release_aborts", "self._held.remove(transaction_id)", "pass", seed=3),
     "a message is in flight for ever": Bug(CoreDriver, "_ask", "self._in_flight.difference_update(keys)", "pass"),
@@ -220,14 +219,12 @@ BUGS = {
         recovery, "recover", "if batch.torn and info is last:", "if info is last:", seed=8
     ),
     # --- messages
-    "each participant gets the operations of all": Bug(
-        Prepare, "for_each", "own.get(name_of(each), ())", "self.operations"
-    ),
+    "each participant gets the operations of all": Bug(service, "split", "len(own) == total", "True"),
     "a participant gets one operation of several": Bug(
-        Prepare, "operations_of", "self.operations if", "self.operations[:1] if"
+        service, "split", "own.append(operation)", "own[:] = [operation]"
     ),
     "a failure is an acknowledgement that says never": Bug(
-        service, "_acknowledged", "except TransactionRefused", "except OrbitError", seed=4
+        service.TransactionService, "_deliver", "except TransactionRefused", "except OrbitError", seed=4
     ),
     "a message does not say which log its transaction is in": Bug(
         TransactionIdConverter, "to_proto", "log_id=transaction_id.log_id", "log_id=0"
