@@ -23,6 +23,7 @@ from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
+from orbit_net._cluster.raft.address_hints import with_hints
 from orbit_net._cluster.raft.applier import restore_at_start
 from orbit_net._cluster.raft.basic_messages import completed_request
 from orbit_net._cluster.raft.call_sender import CallSender, has_only_calls
@@ -137,7 +138,8 @@ class RaftConsensus(Openable):
         node_id: This node's ID.
         cluster_nodes: The initial voters, identical on each of them. The members in ``storage`` overrule it, with
             a warning unless membership changes explain the difference. Leave it empty to join an existing cluster
-            through :meth:`add_node` on the leader.
+            through :meth:`add_node` on the leader, and after a lost disk: an empty node that lists only itself founds
+            a new cluster.
         config: Timeouts and limits.
         state_machine: Receives the committed commands.
         storage: Persists the log and votes. The default keeps them in memory, and warns at the first command that
@@ -495,7 +497,7 @@ class RaftConsensus(Openable):
         Raises:
             NotLeader: This node is not the leader.
             ProposalDropped: The node is already a voter, or it persists no log and stays a learner.
-            OutcomeUnknown: A step timed out. The node may be a learner.
+            OutcomeUnknown: A step timed out. The node may be a learner; call this again to promote it.
             ConfigurationError: The transport rejects the address.
         """
         instance("node_id", node_id, NodeId, optional=False)
@@ -515,10 +517,16 @@ class RaftConsensus(Openable):
         # A voter with an empty log raises the quorum but cannot help to reach it: with one of three nodes down, a
         # fourth that is still catching up would block all commits.
         eligibility = driver.core.eligibility
-        await self._until(
-            lambda: not driver.is_leader or driver.core.tracker.has_caught_up(name) or name in eligibility.logless,
-            timeout,
-        )
+        try:
+            await self._until(
+                lambda: not driver.is_leader or driver.core.tracker.has_caught_up(name) or name in eligibility.logless,
+                timeout,
+            )
+        except OutcomeUnknown as error:
+            raise OutcomeUnknown(
+                f"{error}: {node_id} has not caught up, and stays a learner. Check that it runs at {address}, and call "
+                "add_node() again, with a longer timeout for a large state; or call remove_node()"
+            ) from error.__cause__
         if name in eligibility.logless:
             raise ProposalDropped(f"{node_id} persists no log, so it cannot be a voter and stays a learner")
         return await self._change(
@@ -560,12 +568,17 @@ class RaftConsensus(Openable):
         command: RaftCommand,
         timeout: Timeout,
     ) -> int:
+        def target(now: Membership) -> Membership:
+            if not self._checks_members:  # an OrbitNode, which finds the founders in [peers]
+                return change(now)
+            return with_hints(change(now), now, transport_of(self))
+
         self._require_messages("change the members")
         # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
         # node that is not the leader fails immediately.
         await self._until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
         limit = self.config.limit(timeout)
-        index, _ = await self._settle(driver, limit, driver.change_membership(change, encode_command(command)))
+        index, _ = await self._settle(driver, limit, driver.change_membership(target, encode_command(command)))
         return index
 
     def _require_messages(self, operation: str) -> None:

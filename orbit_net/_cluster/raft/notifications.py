@@ -196,6 +196,7 @@ class StateChangePublisher:
         self._eligibility.update(core)
         if not driver.stopped:
             router.update_addresses(membership.addresses)
+            router.use_hints(membership._hints)  # noqa: SLF001 - not public
             is_voter = core.id in core.log.voters
             is_transfer = core._transfer.explains(core.term, core.vote)  # noqa: SLF001
             now = anyio.current_time()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Self
 
 from orbit_net._base.public import set_module
@@ -34,6 +34,8 @@ class Membership:
     cluster: int = field(default=0, repr=False, compare=False)
     members: frozenset[str] = field(init=False, repr=False, compare=False)
     """All voters, outgoing voters and learners."""
+    _hints: tuple[tuple[str, str], ...] = field(default=(), repr=False, compare=False, kw_only=True)
+    """Addresses for a node that has none of its own; see ``address_hints``."""
 
     def __post_init__(self) -> None:
         if self.learners & (self.voters | self.outgoing):
@@ -76,6 +78,7 @@ class Membership:
             self.voters,
             target.learners & self.voters,
             target.addresses,
+            _hints=target._hints,
         )
 
     def with_learner(self, node: str, address: str) -> Membership:
@@ -99,4 +102,15 @@ class Membership:
 
     def leave_joint(self) -> Membership:
         """Return the configuration that follows this joint one."""
-        return Membership(self.voters, self.learners | self.next_learners, addresses=self.addresses)
+        return Membership(self.voters, self.learners | self.next_learners, addresses=self.addresses, _hints=self._hints)
+
+
+def _set_state(membership: Membership, state: Iterable[object]) -> None:
+    """Unpickle a membership. A user's storage may have pickled it under a release without hints."""
+    object.__setattr__(membership, "_hints", ())
+    for each, value in zip(fields(membership), state, strict=False):
+        object.__setattr__(membership, each.name, value)
+
+
+# Before Python 3.11.4, the decorator replaces a __setstate__ in the class body.
+Membership.__setstate__ = _set_state  # type: ignore[attr-defined]

@@ -41,6 +41,7 @@ def encode_membership(membership: Membership | None) -> bytes:
         "next_learners": sorted(membership.next_learners),
         "addresses": dict(membership.addresses),
         "cluster": membership.cluster,
+        "hints": dict(membership._hints),  # noqa: SLF001 - not public
     }
     return json.dumps({name: value for name, value in fields.items() if value}).encode()
 
@@ -59,7 +60,8 @@ def decode_membership(data: bytes) -> Membership | None:
 
 def _membership(fields: dict[str, Any]) -> Membership:
     # Missing and unknown fields are allowed, because other versions may have written the log.
-    addresses = {check_name(name): _address(value) for name, value in fields.get("addresses", {}).items()}
+    addresses = {check_name(name): check_address(value) for name, value in fields.get("addresses", {}).items()}
+    hints = {check_name(name): check_address(value) for name, value in fields.get("hints", {}).items()}
     cluster = fields.get("cluster", 0)
     if type(cluster) is not int or not 0 <= cluster < 1 << 64:
         raise ValueError("the cluster ID is not a 64-bit unsigned integer")
@@ -70,10 +72,11 @@ def _membership(fields: dict[str, Any]) -> Membership:
         _names(fields.get("next_learners", [])),
         tuple(sorted(addresses.items())),
         cluster,
+        _hints=tuple(sorted(hints.items())),
     )
     if not membership.voters:
         raise ValueError("the membership has no voter")
-    if len(membership.members | addresses.keys()) > _MAX_MEMBERS:
+    if len(membership.members | addresses.keys() | hints.keys()) > _MAX_MEMBERS:
         raise ValueError(f"there are more than {_MAX_MEMBERS} members")
     return membership
 
@@ -92,7 +95,8 @@ def check_name(name: Any) -> str:
     return name
 
 
-def _address(address: Any) -> str:
+def check_address(address: Any) -> str:
+    """Return ``address`` if the log can store it. Raises :class:`ConfigurationError`."""
     # The transport interprets the address, but none accepts spaces.
     if not isinstance(address, str) or len(address) > _MAX_LENGTH or not address.isprintable() or " " in address:
         raise invalid_argument(

@@ -78,7 +78,11 @@ async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
     async with any_member(target, connection) as channel:
         homes = await homes_of(channel, connection)
     if homes is None:
-        raise CommandError(f"{target} does not record the locations of transactional state: upgrade it first")
+        raise CommandError(
+            f"{target} does not record the locations of transactional state: this command needs an OrbitNode. If it is "
+            "one, upgrade it first. A program that embeds RaftConsensus backs up its own state machine: see "
+            "'Operating embedded Raft' in the manual"
+        )
     return homes
 
 

@@ -1,0 +1,45 @@
+"""Tells the nodes that join a cluster where its founders are.
+
+A founder has no address in the log. It cannot simply get one, because a stored address overrules the transport's, and
+programs move a founder by changing their configuration. So each change of members carries the leader's addresses of the
+founders as hints, which a node uses only if it has no address. Earlier releases ignore them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.raft.grpc_transport import address_tables
+from orbit_net._cluster.raft.storage.encoding import check_address
+from orbit_net.errors import ConfigurationError
+from orbit_net.net import TcpAddress, parse_address
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.raft.core.membership import Membership
+
+
+def with_hints(target: Membership, current: Membership, transport: object) -> Membership:
+    """Return ``target`` with a hint for each member without an address, from ``transport`` or else from ``current``."""
+    _, addresses = address_tables(transport)
+    known = dict(current._hints)  # noqa: SLF001 - not public
+    known.update((name, address) for name, address in addresses.items() if _is_shareable(address))
+    founders = target.members - dict(target.addresses).keys()
+    return replace(target, _hints=tuple((name, known[name]) for name in sorted(founders) if name in known))
+
+
+def _is_shareable(address: str) -> bool:
+    """Return False for what the log cannot store, and for a wildcard: a node may list itself as it listens."""
+    try:
+        parsed = parse_address(check_address(address))
+    except ConfigurationError:
+        return False
+    if not isinstance(parsed, TcpAddress):
+        return True
+    if not parsed.host or not parsed.port:
+        return False
+    try:
+        return not ip_address(parsed.host).is_unspecified
+    except ValueError:  # a host name
+        return True
