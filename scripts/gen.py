@@ -17,6 +17,7 @@ from orbit_net.compiler.sources.inputs import find_inputs  # noqa: E402
 EXAMPLE = ROOT / "docs" / "examples" / "greeter"
 LIBRARY = ROOT / "docs" / "examples" / "library"
 CHAT = ROOT / "docs" / "examples" / "chat"
+COUNTERS = ROOT / "docs" / "examples" / "counters"
 PLACEMENT = ROOT / "docs" / "examples" / "placement"
 CODEC = ROOT / "tests" / "rpc/codec" / "protos"
 CODEC_OUT = ROOT / "tests" / "support" / "everything"
@@ -53,6 +54,7 @@ if __name__ == "__main__":
         or _generate(EXAMPLE, EXAMPLE / "generated")
         or _generate(LIBRARY, LIBRARY / "generated")
         or _generate(CHAT, CHAT / "generated")
+        or _generate(COUNTERS, COUNTERS / "generated")
         or _generate(PLACEMENT, PLACEMENT / "generated")
         or _generate(CODEC, CODEC_OUT)
         or _describe("everything/v1/everything.proto", CODEC_OUT / "everything.binpb")

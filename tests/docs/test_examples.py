@@ -99,12 +99,13 @@ def test_every_example_program_is_listed_in_the_docs():
     programs -= {"profiles/service.py", "profiles/client.py"}  # test_monitoring.py runs them
     programs -= {"wallet/wallet.py", "wallet/test_wallet.py"}
     programs -= {"orders/accounts.py", "orders/quantities.py"}  # orders/shop.py imports them
+    programs -= {"counters/database.py", "counters/replica.py", "counters/manage.py"}  # test_counters_example.py
     others = {"transports.py", "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
     assert programs == {*EXAMPLES, *others}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["chat", "greeter", "library", "placement"])
+@pytest.mark.parametrize("name", ["chat", "counters", "greeter", "library", "placement"])
 def test_generated_code_of_the_examples_is_up_to_date(name, capsys):
     folder = FOLDER / name
     command = ["gen", f"--proto-path={folder}", f"--out={folder / 'generated'}", "--check"]

@@ -1,0 +1,327 @@
+"""The replicated counters on SQLite stay linearizable under faults, and the procedures of their page work."""
+
+import importlib
+import os
+import re
+import shutil
+import sqlite3
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from itertools import count
+from pathlib import Path
+from random import Random
+
+import anyio
+import pytest
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net.client import Channel
+from orbit_net.raft import UserCommand
+from support import counters_node
+from support.certificates import Authority
+from support.etcd_server import free_ports
+from support.simulation.linearizability import Operation, is_linearizable
+
+pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("the page's commands need a shell")]
+
+PAGE = (counters_node.EXAMPLE.parents[1] / "operations" / "embedded-raft.md").read_text("utf-8")
+NAMES = "abcde"
+RECOVERY = 40
+"""Seconds for any one step: many elections and reconnections."""
+
+
+@pytest.fixture
+def example(monkeypatch, tmp_path):
+    """The module ``manage``. Other examples have modules with the same names."""
+
+    def unload():
+        roots = {"generated", "database", "replica", "manage"}
+        return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in roots}
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(counters_node.EXAMPLE)
+    others = unload()
+    yield importlib.import_module("manage")
+    unload()
+    sys.modules.update(others)
+
+
+async def until(condition):
+    with anyio.fail_after(RECOVERY):
+        while not condition():
+            await anyio.sleep(0.02)
+
+
+async def retried(call, *arguments):
+    deadline = time.monotonic() + RECOVERY
+    while True:
+        try:
+            return await call(*arguments)
+        except GRPCError as error:
+            if error.status not in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED) or time.monotonic() > deadline:
+                raise
+        await anyio.sleep(0.05)
+
+
+def rows(name):
+    with closing(sqlite3.connect(f"data/{name}/counters.db")) as database:
+        return [sorted(database.execute(f"SELECT * FROM {table}")) for table in ("counters", "results")]
+
+
+class Cluster:
+    """The processes, in the current folder, and their clients."""
+
+    def __init__(self, example, loop, *, tls=False):
+        self.example, self.loop = example, loop
+        self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(5), strict=True)}
+        self.processes = {}
+        self.members = ["a"]
+        self.version = "old"
+        self.kinds = ["get", "add", "add"]
+        self.history = defaultdict(list)
+        self.ids = count()
+        self.writes = 0
+        self.is_loaded = False
+        self.tls = None
+        if tls:
+            authority = Authority()
+            for name in (*NAMES, "client"):
+                Path(name).mkdir()
+                Path(name, "ca.crt").write_bytes(authority.pem)
+                authority.issue(name, hosts=[f"orbit://default/{name}", "127.0.0.1"]).write(name)
+            self.tls = example.mutual_tls("client")
+
+    def spawn(self, name, arguments):
+        with Path(f"{name}.log").open("ab") as log:
+            command = [sys.executable, "-P", counters_node.__file__, self.loop, self.version, *arguments]
+            self.processes[name] = subprocess.Popen(command, stderr=log)
+
+    def start(self, *names):
+        for name in names:
+            security = f"--tls={name}" if self.tls else "--plaintext"
+            self.spawn(name, ["serve", name, f"data/{name}", self.addresses[name], security])
+
+    def kill(self, *names):
+        for name in names:
+            with self.processes.pop(name) as process:
+                process.kill()
+
+    def close(self):
+        self.kill(*self.processes)
+        for log in sorted(Path().glob("*.log")):
+            print(log, log.read_text("utf-8"))
+
+    async def exits(self, name, cause):
+        await until(lambda: self.processes[name].poll() is not None)
+        assert self.processes.pop(name).returncode == 1
+        assert cause in Path(f"{name}.log").read_text("utf-8")
+
+    async def admin(self, name, method, request):
+        async with Channel(self.addresses[name], tls=self.tls) as channel:
+            return await getattr(self.example.AdminStub(channel), method)(request, timeout=RECOVERY)
+
+    async def ready(self, *names):
+        for name in names or self.members:
+            status = await retried(self.admin, name, "ready", self.example.Nothing())
+        return status
+
+    async def grow(self, *names):
+        async def add(name):
+            status = await self.ready()
+            if name not in status.voters:
+                await self.admin(
+                    status.leader, "add_node", self.example.Member(name=name, address=self.addresses[name])
+                )
+
+        self.start(*names)
+        for name in names:
+            await retried(add, name)
+            self.members.append(name)
+        assert (await self.ready()).voters == sorted(self.members)
+
+    async def progress(self):
+        goal = self.writes + 15
+        await until(lambda: self.writes >= goal)
+
+    async def client(self, stubs, random):
+        async def call(kind, request):
+            return (await getattr(stubs[random.choice(self.members)], kind)(request, timeout=0.5)).value
+
+        while self.is_loaded:
+            kind, key, amount = random.choice(self.kinds), random.choice("xyz"), random.randrange(1, 10**6)
+            called = time.monotonic()
+            if kind == "get":
+                effect = "read", None, await retried(call, kind, self.example.Key(key=key))
+            else:
+                change = self.example.Change(id=str(next(self.ids)), key=key, amount=amount)
+                value = await retried(call, kind, change)
+                effect = ("cas", (value - amount, value), True) if kind == "add" else ("write", amount, None)
+                self.writes += 1
+            self.history[key].append(Operation(*effect, called, time.monotonic()))
+            if kind != "get" and random.random() < 0.1:  # as if the response was lost
+                assert await retried(call, kind, change) == value
+            await anyio.sleep(random.uniform(0, 0.08))  # leaves CPU time for the nodes that are starting
+
+    @asynccontextmanager
+    async def under_load(self):
+        async with AsyncExitStack() as stack:
+            stubs = {}
+            for name, address in self.addresses.items():
+                stubs[name] = self.example.CountersStub(await stack.enter_async_context(Channel(address, tls=self.tls)))
+            self.is_loaded = True
+            async with anyio.create_task_group() as tasks:
+                for seed in range(5):
+                    tasks.start_soon(self.client, stubs, Random(seed))
+                yield
+                self.is_loaded = False
+
+    async def check(self):
+        await self.ready()
+        counters, results = rows("a")
+        assert all(rows(name) == [counters, results] for name in self.members)
+        assert len(results) == self.writes
+        for key, history in self.history.items():
+            last = Operation("read", None, dict(counters)[key], time.monotonic(), time.monotonic())
+            assert is_linearizable([*history, last], initial=0), key
+
+
+async def killed_leader(cluster):
+    leader = (await cluster.ready()).leader
+    cluster.kill(leader)
+    await cluster.progress()
+    cluster.start(leader)
+
+
+async def all_killed(cluster):
+    cluster.kill(*cluster.members)
+    cluster.start(*cluster.members)
+
+
+async def partition(cluster):
+    cut = Path(f"cut {(await cluster.ready()).leader}")
+    cut.touch()
+    await cluster.progress()
+    cut.unlink()
+
+
+async def locked_database(cluster):
+    with closing(sqlite3.connect("data/b/counters.db")) as database:
+        database.execute("BEGIN IMMEDIATE")
+        await cluster.exits("b", "database is locked")
+    cluster.start("b")
+
+
+async def lost_disk(cluster):
+    cluster.kill("a")
+    shutil.rmtree("data/a")
+    cluster.start("a")
+
+
+async def growth(cluster):
+    await cluster.grow("d", "e")
+
+
+async def new_command(cluster):
+    """A rolling deployment that forgets one node."""
+    *upgraded, forgotten = cluster.members
+    cluster.version = "new"
+    for name in upgraded:
+        cluster.kill(name)
+        cluster.start(name)
+        await cluster.ready()
+    cluster.kinds.append("assign")
+    await cluster.exits(forgotten, "unknown command 'assign'")
+    cluster.start(forgotten)
+
+
+ALL = [killed_leader, partition, locked_database, lost_disk, growth, new_command, all_killed, partition, lost_disk]
+
+
+@pytest.mark.parametrize(
+    ("loop", "tls", "faults"),
+    [
+        pytest.param("asyncio", False, [partition, locked_database, new_command], id="asyncio"),
+        pytest.param("trio", True, [killed_leader, lost_disk, growth], id="trio-mtls"),
+        pytest.param("asyncio", True, ALL, id="asyncio-mtls-all", marks=pytest.mark.release),
+        pytest.param("trio", False, ALL, id="trio-all", marks=pytest.mark.release),
+    ],
+)
+@pytest.mark.timeout(300)
+def test_history_is_linearizable_and_replicas_end_equal(example, loop, tls, faults):
+    async def run(cluster):
+        await example.main(["found", "a", "data/a"])
+        cluster.start("a")
+        await cluster.ready()
+        async with cluster.under_load():
+            await cluster.progress()
+            await cluster.grow("b", "c")
+            for fault in faults:
+                await fault(cluster)
+                await cluster.ready()
+                await cluster.progress()
+        await cluster.check()
+
+    with closing(Cluster(example, loop, tls=tls)) as cluster:
+        anyio.run(run, cluster, backend=loop)
+
+
+@pytest.mark.timeout(300)
+def test_procedures_of_the_page_work_as_written(example, capsys, monkeypatch):
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    followed = []
+
+    async def follow(cluster, title):
+        block = re.search(rf"## {title}\n.*?```sh\n(.*?)```", PAGE, re.DOTALL)[1]
+        block = re.sub(r"127.0.0.1:740(\d)", lambda port: cluster.addresses[NAMES[int(port[1]) - 1]], block)
+        for line in block.splitlines():
+            command, _, printed = line.partition(" # ")
+            arguments = command.split()[2:]
+            if not command.startswith("python manage.py"):
+                await anyio.run_process(command, stderr=None)
+            elif arguments[0] == "serve":
+                cluster.spawn(arguments[1], arguments[:-1])
+            else:
+                await retried(example.main, arguments)
+                output = capsys.readouterr().out
+                assert not printed or output == f"{printed}\n", line
+        followed.append(title)
+
+    async def run(cluster):
+        for title in ("Found a cluster", "Readiness", "Grow"):
+            await follow(cluster, title)
+        with pytest.raises(FileExistsError):
+            await example.main(["found", "a", "data/a"])
+        await cluster.ready("a", "b", "c")
+        cluster.kill("a")
+        await follow(cluster, "A lost disk")
+        await follow(cluster, "Back up")
+        for title, first, second in (("A lost majority", "b", "c"), ("Restore", "d", "a")):
+            cluster.kill(*cluster.processes)
+            await follow(cluster, title)
+            shutil.rmtree(f"data/{second}")
+            cluster.members = [first]
+            await cluster.grow(second)
+            assert rows(second) == rows(first)
+        assert rows("a")[0] == [("visits", 6)]
+
+    with closing(Cluster(example, "asyncio")) as cluster:
+        anyio.run(run, cluster)
+    assert len(followed) == PAGE.count("```sh")
+
+
+def test_snapshot_is_frozen_and_an_overflow_is_refused(example):
+    def add(database, index, amount):
+        return database.apply(index, UserCommand({"kind": "add", "id": str(index), "key": "x", "amount": amount}))
+
+    with closing(example.replica.Database("1.db")) as source, closing(example.replica.Database("2.db")) as target:
+        add(source, 1, 5)
+        pieces = source.snapshot_pieces()
+        assert add(source, 2, 2**63 - 1) == (None,)
+        assert add(source, 3, 1) == (6,)
+        for _ in target.restore_pieces(bytes([byte]) for byte in b"".join(pieces)):
+            assert target.get("x") == 0
+        assert target.get("x") == 5
