@@ -38,7 +38,10 @@ class AddressableReference(Hashed):
         try:
             return self._hash
         except AttributeError:
-            return self._hash_of((self.addressable_type, self.key))
+            # Hot path: each target of a broadcast may be new, so this saves the call of _hash_of().
+            made = hash((self.addressable_type, self.key))
+            object.__setattr__(self, "_hash", made)
+            return made
 
     def __str__(self) -> str:
         return f"{self.addressable_type}/{self.key}"

@@ -275,6 +275,7 @@ def _operations(path: str, rows: list[TransactionOperationProto]) -> list[Transa
     """Decode operations. An error starts with ``path``, in which ``{}`` stands for the operation's index."""
     operations: list[TransactionOperation] = []
     actor = actor_type = key = None
+    field = ""
     try:
         for row in rows:
             # Consecutive operations of one actor share its reference.

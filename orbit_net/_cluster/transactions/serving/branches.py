@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 Name: TypeAlias = tuple[str, str]
 """An actor's type and the text of its key."""
 Decision: TypeAlias = Commit | Abort
-_Key: TypeAlias = tuple[object, Name]
+_Key: TypeAlias = tuple[str, Name]
 
 MAX_BRANCHES: Final = 50_000
 """Unfinished branches, in about 40 MB: fifty transactions of the largest size. Beyond that the oldest is dropped."""
@@ -47,9 +47,6 @@ _MAX_DELAY: Final = 10.0
 """Maximum seconds between attempts. It is short because a branch holds row locks."""
 _REPEATED_ABORTS: Final = 15
 """Further aborts, over two minutes, after a cancelled ``prepare``: it may have left a thread that still runs."""
-
-_fields: Final = attrgetter("id", "created_at", "coordinator.key", "coordinator.namespace")
-"""What identifies a transaction. Hot path: unlike the ID, this is hashed and compared without a Python call."""
 
 
 @dataclass(slots=True, eq=False)
@@ -99,13 +96,25 @@ class Branches:
         self.dropped = 0
         self._committed: OrderedDict[_Key, bool] = OrderedDict()  # hot path: a BoundedDict costs a call for each
         self._ended_in_scan: set[_Key] | None = None
+        self._last_id: TransactionId | None = None
+        self._last_text = ""
+
+    def _text_of(self, identity: TransactionId) -> str:
+        """Return what identifies a transaction. Hot path: a text hashes fast, and a request's targets share it."""
+        node = identity.coordinator
+        self._last_id = identity
+        self._last_text = "/".join(
+            (identity.id, str(identity.created_at), str(len(node.key)), node.key, node.namespace)
+        )
+        return self._last_text
 
     # --- requests --------------------------------------------------------------------------------
 
     def begin_prepare(self, name: Name, message: Prepare, now: float) -> Branch | TransactionVote:
         """Return the branch for which to call ``prepare``, or the vote if the transaction is already decided."""
         identity = message.transaction_id
-        key = _fields(identity), name
+        text = self._last_text if identity is self._last_id else self._text_of(identity)
+        key = text, name
         is_committed = self._committed.get(key)
         branch = self.unfinished.get(key)
         is_repeated = branch is not None or is_committed is not None
@@ -156,7 +165,8 @@ class Branches:
     def begin_decision(self, name: Name, decision: Decision) -> Branch | None:
         """Record the start of ``commit`` or ``abort``. Return its branch, if there is one."""
         identity = decision.transaction_id
-        key = _fields(identity), name
+        text = self._last_text if identity is self._last_id else self._text_of(identity)
+        key = text, name
         branch = self.unfinished.get(key)
         commits = isinstance(decision, Commit)
         is_unprepared_commit = commits and branch is None and not identity.log_id
@@ -184,7 +194,7 @@ class Branches:
 
     def refused(self, name: Name, decision: Decision) -> None:
         """Record that a participant can never execute a decision."""
-        key = _fields(decision.transaction_id), name
+        key = self._text_of(decision.transaction_id), name
         if self._committed.get(key) is isinstance(decision, Commit):
             del self._committed[key]
         branch = self.unfinished.get(key)
@@ -234,7 +244,7 @@ class Branches:
     def end_scan(self, prepared: Iterable[tuple[TransactionId, Name]], now: float) -> None:
         """Add the branches that the database holds, and end those that an operator has finished there."""
         ended, self._ended_in_scan = self._ended_in_scan or set(), None
-        found: dict[_Key, TransactionId] = {(_fields(identity), name): identity for identity, name in prepared}
+        found: dict[_Key, TransactionId] = {(self._text_of(identity), name): identity for identity, name in prepared}
         for branch in list(self.unfinished.values()):
             if branch.key in found:
                 branch.was_scanned = branch.may_be_prepared = True
