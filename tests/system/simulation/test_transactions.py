@@ -24,6 +24,7 @@ QUICK = [
     "lazy records are lost",
     "a restarted participant forgets its votes",
     "an unknown transaction is presumed to be committed",
+    "a broadcast after its lookups never ends",
 ]
 """Bugs that the first transactions show."""
 
@@ -31,7 +32,7 @@ NEVER = 1e9
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [1, 2, 3, 6])
 def test_transaction_invariants_hold_under_simulated_faults(seed):
     """Money is conserved, all agree, reads are of one moment; and when the faults are over nothing is left."""
     bank = simulate(seed, 60)

@@ -355,7 +355,7 @@ class TransactionCoordinator(Openable):
             publish=self._publish,
             failed=self._on_log_failed,
         )
-        self._dispatcher = Dispatcher(sender, self._driver, self.config.resend_max)
+        self._dispatcher = Dispatcher(sender, self._driver, self.config)
         self._core.dispatcher = self._dispatcher
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False

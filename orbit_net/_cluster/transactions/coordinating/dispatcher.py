@@ -29,10 +29,12 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from orbit_net._cluster.feature_settings import TransactionConfig
     from orbit_net._cluster.transactions.core.effects import Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.core.records import DecisionRecord
     from orbit_net._cluster.transactions.core_driver import CoreDriver
+    from orbit_net._cluster.transactions.sending.internals import SenderInternals
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import BeginBroadcast, Cancellable, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
@@ -50,17 +52,20 @@ _REQUEST_TIMEOUT: Final = 30.0
 class Dispatcher:
     """Sends the coordinator's messages, with at most one copy in flight per target.
 
-    A Prepare times out after its vote timeout, and a decision after ``longest`` seconds. That cancels the participant's
+    A Prepare times out after its vote timeout, and a decision after ``resend_max``. That cancels the participant's
     method. So each timeout of a decision doubles the next one, up to the sender's ``request_timeout``, until a slow
     participant can finish. If ``sender`` has ``begin_broadcast``, no task is needed.
     """
 
-    def __init__(self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], longest: float) -> None:
+    def __init__(
+        self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], config: TransactionConfig
+    ) -> None:
         self._sender = sender
         self._begin: BeginBroadcast | None = getattr(sender, "begin_broadcast", None)
         self._internals = internals_of(sender) or internals_of(getattr(self._begin, "__self__", None))
         self._driver = driver
-        self._longest = longest
+        self._longest = config.resend_max
+        self._batch_messages = config.batch_messages
         self._failing = LogRateLimiter(OUTAGE)
         self._extended: BoundedDict[TransactionId, float] = BoundedDict(_MAX_IN_FLIGHT)
         self._held: set[TransactionId] = set()
@@ -86,10 +91,16 @@ class Dispatcher:
             return internals.is_original(self._sender.broadcast_message)
         return self._begin is not None
 
+    def _shortcuts(self) -> SenderInternals | None:
+        """Return the sender's internals, unless they would bypass a program's own broadcast method."""
+        internals = self._internals
+        is_ours = internals is not None and internals.is_original(self._begin) and self._may_post()
+        return internals if is_ours else None
+
     def partial_result(self, transaction_id: TransactionId) -> BroadcastResult:
         """Return the responses so far to a Prepare in flight, unless a program's own method may yet change them."""
-        internals = self._internals
-        if internals is None or not (internals.is_original(self._begin) and self._may_post()):
+        internals = self._shortcuts()
+        if internals is None:
             return BroadcastResult({})
         responses = internals.responses.get(transaction_id.id, {})
         return BroadcastResult({target: each for target, each in responses.items() if each is not None})
@@ -142,6 +153,8 @@ class Dispatcher:
         message = outgoing.message
         timeout = self._timeout(message)
         try:
+            if self._batch_messages and (internals := self._shortcuts()):
+                return await internals.broadcast_batched(targets, message, outgoing.node, timeout)
             result = await self._sender.broadcast_message(targets, message, node=outgoing.node, timeout=timeout)
             check_result(result)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the core resends

@@ -541,7 +541,7 @@ class ExchangePool:
         message: TransactionMessage,
         take: Callable[[BroadcastResult | None], None],
         *,
-        node: NodeId | None,
+        owner_of: Callable[[AddressableReference], NodeId | None],
         timeout: float,
         responses: dict[AddressableReference, Delivery],
     ) -> PostedBroadcast | None:
@@ -561,21 +561,42 @@ class ExchangePool:
             responses=responses,
         )
         if prepared is None or type(message) is not Commit or not posted.commit(prepared):
-            exchanges = self._grouped(targets, node)
+            exchanges = self._grouped(targets, owner_of)
             if exchanges is None or not posted.send(exchanges):
                 return None
             if isinstance(message, Prepare):
                 posted.prepared = self._prepared
         return posted
 
+    async def deliver(
+        self,
+        by_node: Mapping[NodeId, list[AddressableReference]],
+        message: TransactionMessage,
+        timeout: float,
+        responses: dict[AddressableReference, Delivery],
+    ) -> bool:
+        """Run a broadcast to resolved actors. Returns False, without sending, where :meth:`begin` returns None."""
+        owners = {target: node for node, targets in by_node.items() for target in targets}
+        ended = Signal()
+        posted = self.begin(
+            list(owners), message, lambda _: ended.set(), owner_of=owners.get, timeout=timeout, responses=responses
+        )
+        if posted is None:
+            return False
+        try:
+            await ended.wait()
+        finally:
+            posted.cancel()
+        return True
+
     def _grouped(
-        self, targets: Sequence[AddressableReference], node: NodeId | None
+        self, targets: Sequence[AddressableReference], owner_of: Callable[[AddressableReference], NodeId | None]
     ) -> dict[NodeId, tuple[Exchange, list[AddressableReference]]] | None:
         """Group the targets by node and stream. Returns None if any target has no usable stream."""
         groups: dict[NodeId, tuple[Exchange, list[AddressableReference]]] = {}
         complete = True
         for target in targets:
-            place = self._lookup.cached_owner(target) if node is None else node
+            place = owner_of(target)
             if place in groups:
                 groups[place][1].append(target)
             elif place is not None and (exchange := self.find(place)) is not None:

@@ -6,6 +6,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
@@ -173,7 +174,14 @@ class GrpcTransactionMessageSender(Openable):
         self._destinations: BoundedDict[TransactionId, dict[AddressableReference, NodeId]] = BoundedDict(
             _RECENT_PREPARES
         )
-        self._orbit_internals = SenderInternals(self, self._tasks, self._node_of, self._query_beside_pool, _BROADCASTS)
+        self._orbit_internals = SenderInternals(
+            self,
+            self._tasks,
+            node_of=self._node_of,
+            query=self._query_beside_pool,
+            broadcast_batched=partial(self._broadcast, may_batch=True),
+            broadcasts=_BROADCASTS,
+        )
         self._unreached = KeyedLogRateLimiter()
         self._missed = KeyedLogRateLimiter()
         self._beside_pool: CallChannels | None = None
@@ -308,6 +316,17 @@ class GrpcTransactionMessageSender(Openable):
             node: The node of all the actors, if known.
             timeout: Limit over the lookups and all attempts, in seconds or as a timedelta.
         """
+        return await self._broadcast(targets, message, node, timeout, may_batch=False)
+
+    async def _broadcast(
+        self,
+        targets: Iterable[AddressableReference],
+        message: TransactionMessage,
+        node: NodeId | None,
+        timeout: Timeout,
+        *,
+        may_batch: bool,
+    ) -> BroadcastResult:
         try:
             deliveries: dict[AddressableReference, Any] = dict.fromkeys(targets)  # each gets its Delivery below
         except TypeError:
@@ -326,6 +345,10 @@ class GrpcTransactionMessageSender(Openable):
         async def send_groups(by_node: dict[NodeId, list[AddressableReference]]) -> None:
             nodes.update(by_node)
             self._record_destinations(by_node, message)
+            if may_batch and message.transaction_id.log_id:
+                seconds = limit.remaining()
+                if seconds and await self._exchanges.deliver(by_node, message, seconds, deliveries):
+                    return
             await gather(send_part, _parts(by_node, message))
 
         async def send_part(owner: NodeId, group: list[AddressableReference], part: TransactionMessage) -> None:
@@ -408,7 +431,10 @@ class GrpcTransactionMessageSender(Openable):
             take(result)
 
         responses: dict[AddressableReference, Delivery] = {}
-        posted = self._exchanges.begin(targets, message, on_result, node=node, timeout=timeout, responses=responses)
+        owner_of = self._lookup.cached_owner if node is None else lambda _: node
+        posted = self._exchanges.begin(
+            targets, message, on_result, owner_of=owner_of, timeout=timeout, responses=responses
+        )
         if posted is not None and isinstance(message, Prepare):
             self._orbit_internals.responses[message.transaction_id.id] = responses
         return posted

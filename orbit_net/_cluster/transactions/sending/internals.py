@@ -15,13 +15,13 @@ from orbit_net._cluster.transactions.sending.manual import ManualTransactions
 from orbit_net._cluster.transactions.transport import coordinator_of
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.transactions.core.messages import QueryStatus, TransactionMessage, TransactionState
     from orbit_net._cluster.transactions.sending.grpc_transport import GrpcTransactionMessageSender
     from orbit_net._cluster.transactions.transaction_id import TransactionId
-    from orbit_net._cluster.transactions.transport import Delivery, TransactionMessageSender
+    from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
 _COORDINATOR_TIMEOUT: Final = 5.0
@@ -39,6 +39,10 @@ class SenderInternals:
     tasks: TaskOwner
     node_of: Callable[[TransactionId, AddressableReference], NodeId | None]
     query: Callable[[NodeId, list[AddressableReference], QueryStatus, float], Awaitable[list[Delivery] | None]]
+    broadcast_batched: Callable[
+        [Iterable[AddressableReference], TransactionMessage, NodeId | None, float], Awaitable[BroadcastResult]
+    ]
+    """Like ``broadcast_message``, but uses the batching streams once it has resolved the actors."""
     broadcasts: tuple[object, ...]
     """The functions of the public broadcast methods, as they are before any override or patch."""
     manual: ManualTransactions = field(default_factory=ManualTransactions)

@@ -33,12 +33,19 @@ _TURNS = 0.45
 """Seconds in which most of them commit: less than they would wait for one that does nothing."""
 
 
+def _variant_of(seed, random):
+    """Return a random variant. Every second seed has streams, and every eighth also a program's own resolver."""
+    variant = Variant.of(random)
+    transactions = replace(variant.transactions, batch_messages=seed % 8 == 6)
+    return replace(variant, exchanges=seed % 2 == 0, transactions=transactions)
+
+
 class Bank:
     """A context manager for the nodes, clients and fault injector of one run."""
 
     def __init__(self, seed, variant=None):
         self.world = world = World(seed)
-        self.variant = variant = variant or replace(Variant.of(world.random), exchanges=seed % 2 == 0)
+        self.variant = variant = variant or _variant_of(seed, world.random)
         world.network.conditions = variant.network
         names = "abcdefg"[: variant.nodes]
         self.resolver = StaticNodeResolver(

@@ -10,7 +10,7 @@ from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
 from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
-from orbit_net._cluster.transactions.sending.batch_client import NodeMessage, PostedBroadcast
+from orbit_net._cluster.transactions.sending.batch_client import ExchangePool, NodeMessage, PostedBroadcast
 from orbit_net._cluster.transactions.serving import batch_service as exchange_service
 from orbit_net._cluster.transactions.serving import service
 from orbit_net._cluster.transactions.storage.disk import _DiskRecords
@@ -231,6 +231,7 @@ BUGS = {
     ),
     "a no arrives as a yes": Bug(TransactionVoteConverter, "to_proto", "int(vote.kind)", "0"),
     # --- streams
+    "a broadcast after its lookups never ends": Bug(ExchangePool, "deliver", "ended.set()", "None", seed=6),
     "a stream tells a no as a yes": Bug(
         exchange_service, "_is_plain", "answer.vote.kind is VoteKind.YES and", "", seed=2
     ),

@@ -32,6 +32,23 @@ _SEGMENT = 4_000
 """Bytes of a segment of its logs, so that they have several."""
 
 
+class OwnResolver:
+    """A resolver with only the two required methods. A few of its lookups of actors are slow, or fail."""
+
+    def __init__(self, resolver, random):
+        self.resolve_node = resolver.resolve_node
+        self._resolver = resolver
+        self._random = random
+
+    async def resolve_addressable(self, reference):
+        chance = self._random.random()
+        if chance < 0.01:
+            raise ConnectionError("the directory is down")
+        if chance < 0.05:
+            await anyio.sleep(self._random.choice([0.01, 0.7, 100.0]))
+        return await self._resolver.resolve_addressable(reference)
+
+
 class Member:
     """A cluster member. ``coordinator`` and ``participants`` are None until they have recovered their logs."""
 
@@ -65,7 +82,10 @@ class Member:
     async def _live(self):
         bank, self.stop = self.bank, anyio.Event()
         calls = Calls(self.host, bank.variant.transport, self._look_at, old=self._old)
-        sender = GrpcTransactionMessageSender(self.id, bank.resolver, pool=calls)
+        resolver = (
+            OwnResolver(bank.resolver, self._chance()) if bank.variant.transactions.batch_messages else bank.resolver
+        )
+        sender = GrpcTransactionMessageSender(self.id, resolver, pool=calls)
         participants = DurableParticipants(
             self.id, sender, log=self.votes.open(self._open(DiskVoteLog, "votes")), config=bank.variant.participants
         )

@@ -21,7 +21,7 @@ class Variant:
     """Parameters of a run. ``pace`` and ``trouble`` are the mean seconds between transactions and between faults.
 
     ``old`` nodes respond as Orbit-RS does; with ``exchanges`` the others use streams. Each log is checkpointed after
-    ``checkpoint`` writes.
+    ``checkpoint`` writes. With ``transactions.batch_messages``, senders have an unreliable resolver without a cache.
     """
 
     nodes: int = 3
