@@ -9,6 +9,7 @@ import anyio
 import pytest
 
 from orbit_net import raft
+from orbit_net._cluster.raft.storage.encoding import decode_membership, encode_membership
 from orbit_net.cli import main
 from orbit_net.errors import OutcomeUnknown
 from orbit_net.model import NodeId
@@ -92,3 +93,9 @@ def test_membership_that_0_8_0_pickled_still_works():
         "AChoBZGUZWIu"
     )
     assert replace(pickle.loads(data), cluster=1).leave_joint() == raft.Membership.of([str(A)])
+
+
+def test_stored_membership_with_hints_opens_whole():
+    stored = decode_membership(b'{"voters":["default:a"],"hints":{"default:a":"a.example:7401"}}')
+    assert stored.voters == {str(A)}
+    assert decode_membership(encode_membership(stored))._hints == ((str(A), "a.example:7401"),)
