@@ -97,11 +97,6 @@ class Applier:
         """Whether the state is exactly that at ``index``, with no command or restore under way or interrupted."""
         return self._applying is None and self._restoring is None and not self.stopped
 
-    @property
-    def has_backlog(self) -> bool:
-        """Whether entries wait to be applied."""
-        return bool(self._queue)
-
     def pause(self) -> None:
         """Leave the state unchanged until the matching :meth:`resume`. Reads up to ``index`` still complete."""
         self._pauses += 1

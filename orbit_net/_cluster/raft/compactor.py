@@ -6,7 +6,7 @@ import logging
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from anyio import current_time, from_thread
+from anyio import from_thread
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.tasks import Signal
@@ -16,7 +16,6 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.core.messages import Snapshot
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage_writer import as_storage_error
-from orbit_net.errors import RaftError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -29,10 +28,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_net.raft")
 
-_FIRST_PAUSE: Final = 0.5
-"""Seconds for which a snapshot may keep commands waiting: a tenth of the default proposal timeout. The limit doubles
-whenever it ends a snapshot, so that the log of a large state is still compacted.
-"""
 _ENTRY: Final = 200
 """Memory overhead of an entry in bytes, excluding its command."""
 _LARGE: Final = 67_108_864
@@ -68,8 +63,6 @@ class Compactor:
         self.size = 0
         """Size of the last snapshot in bytes."""
         self._started: tuple[Snapshot, SnapshotReader, int] | None = None
-        self._started_at = 0.0
-        self._max_pause = _FIRST_PAUSE
         self.stopped = False
         self.keeps_whole_log = False
         """Set if the transport cannot carry snapshots, so that any member may need any entry."""
@@ -106,7 +99,6 @@ class Compactor:
         # Keep half of the entries, so that a slightly lagging follower does not need a snapshot.
         keep = since // 2
         self._started = Snapshot(applier.index, term, log.membership_at(applier.index)), reader, keep
-        self._started_at = current_time()
         self._work.set()
 
     def _warn_of_growth(self) -> None:
@@ -143,6 +135,12 @@ class Compactor:
             self._started = None
 
     async def _store(self, snapshot: Snapshot, reader: SnapshotReader, first: int) -> BaseException | None:
+        try:
+            await reader.read_ahead()
+        except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
+            reraise_fatal(error)
+            self._log_failure(snapshot.index, error)
+            return _NotTaken()
         if self._storage.blocking:
             drawn = replace(snapshot, data=self._draw_from_thread(reader))
             return await run_to_completion(raised_by, lambda: self._storage.compact(drawn, first))
@@ -166,22 +164,11 @@ class Compactor:
             raise _NotTaken from error
         if piece is None:
             self.size = reader.size
-        elif reader.pauses_applier and self._applier.has_backlog:
-            self._limit_pause()
         return piece
 
     def _draw_from_thread(self, reader: SnapshotReader) -> Iterator[bytes]:
         while (piece := from_thread.run_sync(self._draw, reader)) is not None:
             yield piece
-
-    def _limit_pause(self) -> None:
-        limit = self._max_pause
-        if current_time() - self._started_at > limit:
-            self._max_pause *= 2
-            raise _NotTaken from RaftError(
-                f"snapshot_pieces() is a generator, so commands wait for it, and it took over {limit:g} s; the next "
-                "attempt gets twice as long. Make it a plain method that freezes the state and returns an iterator"
-            )
 
     def _compact(self, keep: int) -> None:
         stored = self._storage.snapshot

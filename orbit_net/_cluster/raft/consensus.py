@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -93,6 +94,8 @@ def recover(
     if snapshot.index:
         # What is needed in one piece is read here, off the event loop.
         data = snapshot.data if is_incremental(machine) else [b"".join(snapshot.data)]
+        if isinstance(data, Iterator):  # a repeated restore would find it empty
+            data = list(data)
     log = RaftLog(snapshot, stored.entries, log_id=stored.log_id)
     return RaftCore(node, log, hard_state, config=config, random=random), data
 
@@ -788,7 +791,8 @@ async def take_snapshot(consensus: RaftConsensus) -> tuple[int, Iterable[bytes]]
     while not driver.can_snapshot():
         await wait_until(consensus, driver.can_snapshot)
     reader = driver.read_snapshot()
-    return reader.index, await reader.detach()
+    await reader.read_ahead()
+    return reader.index, reader
 
 
 def announce_commit(consensus: RaftConsensus) -> None:

@@ -282,6 +282,8 @@ class Driver:
             if waiter is not None and not waiter.done:
                 waiter.fail(failure or ProposalDropped(reason))
         self.waiters.fail_all(failure or OutcomeUnknown(reason))
+        if self.waiters.forwarded is not None:
+            self.waiters.forwarded.stop(failure, reason)
 
     # --- turns -----------------------------------------------------------------------------------
 

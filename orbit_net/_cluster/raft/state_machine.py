@@ -63,8 +63,8 @@ class IncrementalStateMachine(Protocol):
     def snapshot_pieces(self) -> Iterator[bytes]:
         """Return the current state in chunks of about 1 MB.
 
-        A plain method must freeze the state before it returns, because commands are applied during the iteration. If
-        the method is a generator, commands wait until it has ended.
+        Freeze the state before returning, or in a generator before the first ``yield``, because commands are applied
+        during the iteration. They wait only for the first 0.5 s and 64 MiB of a generator.
         """
         ...
 

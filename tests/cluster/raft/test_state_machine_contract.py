@@ -1,6 +1,7 @@
 """Where a state machine's methods run, at which index a snapshot is taken, and how ``apply`` stops its node."""
 
 import sqlite3
+import threading
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -11,7 +12,7 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._cluster.raft.consensus import take_snapshot
 from orbit_net.errors import OutcomeUnknown, StateMachineFailed, StorageError
-from orbit_net.raft import DurableStorage, RaftConfig, UserCommand
+from orbit_net.raft import DurableStorage, MemoryStorage, RaftConfig, UserCommand
 from support.raft_in_memory import A, B, Ledger, memory_cluster
 from support.settle import until
 from support.timeouts import HANG
@@ -126,31 +127,55 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
             await cluster.stop(B)
 
 
-async def test_slow_generator_is_closed_on_the_loop_and_a_later_attempt_succeeds(db, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("orbit_net._cluster.raft.compactor._FIRST_PAUSE", 0.001)
-    changes = []
+@pytest.mark.parametrize("limit", ["_MAX_PAUSE", "_MAX_BUFFER"])
+async def test_long_generator_lets_commands_continue_and_is_stored(limit, db, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(f"orbit_net._cluster.raft.snapshot_reader.{limit}", 0)
 
-    class Slow(Lazy):
+    class Long(Lazy):
         def snapshot_pieces(self):
-            before = self.total
-            try:
-                while "commands wait for it" not in caplog.text:
-                    yield b" "
-                yield from super().snapshot_pieces()
-            finally:
-                changes.append(self.total - before)
+            frozen = self.total
+            while self.total == frozen:
+                yield b" "
+            yield b"%d" % frozen
 
     async with memory_cluster((), config=COMPACTING) as cluster:
         storage = DurableStorage(tmp_path)
-        await write_until(await lead(cluster, Slow(db), storage=storage), lambda: storage.snapshot.index)
-    assert len(changes) > 1
-    assert not any(changes)
+        raft = await lead(cluster, Long(db), storage=storage)
+        await write_until(raft, lambda: storage.snapshot.index)
+        index, pieces = await take_snapshot(raft)
+        written = (await raft.propose(UserCommand(1))).index - 1
+        assert int(b"".join(pieces)) == index - 1
+        await cluster.stop(A)
+        await lead(cluster, Lazy(db), storage=DurableStorage(tmp_path))
+        assert cluster.machines[A].total == written
+    assert "too long for commands to wait" in caplog.text
+    assert "failed to" not in caplog.text
+
+
+async def test_commands_do_not_wait_for_the_disk_to_store_a_generator(db, tmp_path, caplog):
+    entered, released, excess = threading.Event(), threading.Event(), []
+
+    class SlowDisk(DurableStorage):
+        def compact(self, snapshot, first):
+            entered.set()
+            assert released.wait(HANG)
+            super().compact(snapshot, first)
+            excess.append(int(b"".join(self.snapshot.data)) - (snapshot.index - 1))
+
+    async with memory_cluster((), config=COMPACTING) as cluster:
+        raft = await lead(cluster, Lazy(db), storage=SlowDisk(tmp_path))
+        await write_until(raft, entered.is_set)
+        await raft.propose(UserCommand(1))
+        released.set()
+        await until(lambda: excess)
+    assert not any(excess)
+    assert "too long" not in caplog.text
 
 
 async def test_bare_yield_fails_the_snapshot_instead_of_truncating_it(db, caplog):
     class Bare(Lazy):
         def snapshot_pieces(self):
-            yield from (b"1", None, b"2")
+            yield from (b"1", b"2", None, b"3")
 
     async with memory_cluster((), config=COMPACTING) as cluster:
         await write_until(await lead(cluster, Bare(db)), lambda: "must yield bytes, not NoneType" in caplog.text)
@@ -169,6 +194,24 @@ async def test_restore_that_needs_a_worker_thread_still_starts(caplog):
         await lead(cluster, after)
     assert after.items == before.items
     assert "restored on a worker thread" in caplog.text
+
+
+async def test_repeated_restore_gets_the_data_that_a_storage_loads_as_an_iterator(db):
+    class Streaming(MemoryStorage):
+        def load(self):
+            return replace(super().load(), snapshot=replace(self.snapshot, data=iter(self.snapshot.data)))
+
+    class Threaded(Frozen):
+        def restore_pieces(self, pieces):
+            anyio.from_thread.run_sync(self.store, b"".join(pieces))
+
+    async with memory_cluster((), config=COMPACTING) as cluster:
+        storage = Streaming()
+        await write_until(await lead(cluster, Frozen(db), storage=storage), lambda: storage.snapshot.index)
+        written = cluster.machines[A].total
+        await cluster.stop(A)
+        await lead(cluster, Threaded(db), storage=storage)
+        assert cluster.machines[A].total == written
 
 
 class Failing(Ledger):
@@ -204,8 +247,9 @@ async def test_follower_that_stops_in_apply_skips_no_command(error):
         await until(lambda: cluster.machines[B].items == list(range(6)))
 
 
-async def test_proposer_on_a_node_that_apply_stops_gets_an_unknown_outcome():
-    async with memory_cluster((), config=CONFIG) as cluster:
+@pytest.mark.parametrize("forward", [False, True])
+async def test_proposer_on_a_node_that_apply_stops_gets_an_unknown_outcome(forward):
+    async with memory_cluster((), config=replace(CONFIG, forward=forward)) as cluster:
         raft = await lead(cluster, Failing(StateMachineFailed))
         with pytest.raises(OutcomeUnknown, match="state machine has failed"):
             await raft.propose(UserCommand(3))

@@ -137,13 +137,13 @@ class ForwardingCore:
         self._sent = _without(self._sent, call)
         self._sent_reads = _without(self._sent_reads, call)
 
-    def stop(self, failure: Exception | None) -> None:
+    def stop(self, failure: Exception | None, reason: str) -> None:
         """Fail all calls, because the node has stopped."""
         for call in [*self._queued, *self._queued_reads]:
-            self._fail(call, failure or ProposalDropped("the Raft node has stopped"))
+            self._fail(call, failure or ProposalDropped(reason))
         appended = [call for call, _ in self._appended.values()]
         for call in [*_calls(self._sent), *appended, *_calls(self._sent_reads), *self._confirmed_reads]:
-            self._fail(call, failure or OutcomeUnknown("the Raft node has stopped"))
+            self._fail(call, failure or OutcomeUnknown(reason))
 
     def _fail(self, call: PendingRequest, error: Exception) -> None:
         self.forget(call)

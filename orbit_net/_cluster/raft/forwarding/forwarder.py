@@ -91,9 +91,8 @@ class Forwarder:
                     self._dispatch(request)
 
     def poll(self) -> None:
-        """Send the requests that are due, or fail all calls if the node has stopped. Call this after each turn."""
+        """Send the requests that are due. Call this after each turn."""
         if self._driver.stopped:
-            self._core.stop(self._driver.failure)
             return
         for request in self._core.poll(self._driver.timers.now()):
             self._dispatch(request)
