@@ -54,6 +54,7 @@ class Bank:
         self.accounts = [account(name, number) for name in names for number in range(variant.accounts)]
         self.ledger = Ledger(self.accounts)
         self.troubles = TransactionFaults(self)
+        self.has_faults = True
         self.members = {}
         for place, name in enumerate(names):
             member = self.members[name] = Member(self, world.host(name), old=place < variant.old)
@@ -76,6 +77,7 @@ class Bank:
         self.clients.end()
         self.troubles.end()
         self.faults.end()
+        self.has_faults = False
         world.network.conditions = _CALM_NETWORK
         self._calm(_CALM)
         self.clients.check()

@@ -35,18 +35,21 @@ _SEGMENT = 4_000
 class OwnResolver:
     """A resolver with only the two required methods. A few of its lookups of actors are slow, or fail."""
 
-    def __init__(self, resolver, random):
-        self.resolve_node = resolver.resolve_node
-        self._resolver = resolver
+    def __init__(self, bank, random):
+        self.resolve_node = bank.resolver.resolve_node
+        self._bank = bank
         self._random = random
 
     async def resolve_addressable(self, reference):
-        chance = self._random.random()
+        chance = self._random.random() if self._bank.has_faults else 1.0
         if chance < 0.01:
             raise ConnectionError("the directory is down")
         if chance < 0.05:
             await anyio.sleep(self._random.choice([0.01, 0.7, 100.0]))
-        return await self._resolver.resolve_addressable(reference)
+        return await self._bank.resolver.resolve_addressable(reference)
+
+    def __repr__(self):
+        return "<OwnResolver>"  # an address in the history would differ between runs
 
 
 class Member:
@@ -82,9 +85,7 @@ class Member:
     async def _live(self):
         bank, self.stop = self.bank, anyio.Event()
         calls = Calls(self.host, bank.variant.transport, self._look_at, old=self._old)
-        resolver = (
-            OwnResolver(bank.resolver, self._chance()) if bank.variant.transactions.batch_messages else bank.resolver
-        )
+        resolver = OwnResolver(bank, self._chance()) if bank.variant.transactions.batch_messages else bank.resolver
         sender = GrpcTransactionMessageSender(self.id, resolver, pool=calls)
         participants = DurableParticipants(
             self.id, sender, log=self.votes.open(self._open(DiskVoteLog, "votes")), config=bank.variant.participants
