@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Self
 
 from orbit_net._base.public import set_module
@@ -103,14 +103,3 @@ class Membership:
     def leave_joint(self) -> Membership:
         """Return the configuration that follows this joint one."""
         return Membership(self.voters, self.learners | self.next_learners, addresses=self.addresses, _hints=self._hints)
-
-
-def _set_state(membership: Membership, state: Iterable[object]) -> None:
-    """Unpickle a membership. A user's storage may have pickled it under a release without hints."""
-    object.__setattr__(membership, "_hints", ())
-    for each, value in zip(fields(membership), state, strict=False):
-        object.__setattr__(membership, each.name, value)
-
-
-# Before Python 3.11.4, the decorator replaces a __setstate__ in the class body.
-Membership.__setstate__ = _set_state  # type: ignore[attr-defined]
