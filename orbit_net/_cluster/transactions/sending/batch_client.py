@@ -13,7 +13,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.alarm import Alarm
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.gather import run_then_cancel
 from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
@@ -92,7 +92,7 @@ class Exchange:
         self._commits: list[int] = []
         self._numbers = count(1)
         self._number = 0
-        self._more = Signal()
+        self._more = LoneSignal()
         self._heard = 0.0
         self._due = math.inf
         self._alarm = Alarm(lambda: self._due, self._expire)

@@ -12,7 +12,7 @@ import anyio.lowlevel
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
@@ -145,8 +145,8 @@ class _Session:
         self._prepared: BoundedDict[int, _Request] = BoundedDict(_PREPARED)
         self._done: list[int] = []
         self._answers: deque[tuple[int, ExchangeAnswerProto]] = deque()
-        self._more = Signal()
-        self._fewer = Signal()
+        self._more = LoneSignal()
+        self._fewer = LoneSignal()
         self._handshake_due = False
         self._now = 0.0  # when the current frame was received
 
