@@ -14,7 +14,8 @@ Function                  Work                                       Limit per e
 ========================= ========================================== ======================= ======================
 
 The first three borrow anyio's worker threads, though not its tokens. Only in those can the application's code use
-``anyio.from_thread`` or ``trio.from_thread`` without a token, and they are reused.
+``anyio.from_thread`` or ``trio.from_thread`` without a token, and they are reused. The frequent writes of a log have
+a thread of their own: see :mod:`.writer_thread`.
 """
 
 from __future__ import annotations
@@ -223,11 +224,11 @@ async def run_to_completion(function: Callable[..., Result], *args: object) -> R
         return await (work if is_trio else _closed_on_cancellation(work))
     except anyio.get_cancelled_exc_class():
         if not claimed.acquire(blocking=False):
-            await _wait_for_thread(ended)
+            await wait_for_thread(ended)
         raise
 
 
-async def _wait_for_thread(ended: Event) -> None:
+async def wait_for_thread(ended: Event) -> None:
     """Wait for a thread's event, through any further cancellations, for at most :data:`_FINISH_TIMEOUT`."""
     deadline = monotonic() + _FINISH_TIMEOUT
     with anyio.CancelScope(shield=True):

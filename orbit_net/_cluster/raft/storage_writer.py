@@ -4,62 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from queue import SimpleQueue
-from threading import Thread
 from typing import TYPE_CHECKING
 
-import anyio
-
-from orbit_net._base.aio.backend import loop_caller
-from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.aio.writer_thread import WriterThread
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._cluster.raft.storage.memory import Storage
-
-    Job = tuple[Callable[[], None], Callable[[BaseException | None], None]]
-
-
-class WriterThread:
-    """A thread that runs jobs in order while :meth:`run` is running.
-
-    :func:`anyio.to_thread.run_sync` takes four event loop iterations per job. This takes one queue entry and one
-    callback, which saves about as much CPU as an fsync costs.
-    """
-
-    def __init__(self) -> None:
-        self._jobs: SimpleQueue[Job | None] = SimpleQueue()
-        self._closed = False
-
-    def call(self, job: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        """Run ``job()`` on the thread, then call ``done`` on the event loop with its exception or None.
-
-        ``done`` runs outside any task and must not raise.
-        """
-        self._jobs.put((job, done))
-
-    async def run(self) -> None:
-        """Run the thread until cancelled. Cancellation waits for the current job and drops the queued ones."""
-        ended = anyio.Event()
-        # A daemon thread, so that the program can exit if the event loop ends without cleanup. An interrupted write is
-        # then recovered as after a crash.
-        Thread(target=self._work, args=(loop_caller(), ended.set), name="orbit_net writer", daemon=True).start()
-        try:
-            await anyio.sleep_forever()
-        finally:
-            self._closed = True
-            self._jobs.put(None)
-            with anyio.CancelScope(shield=True):
-                await ended.wait()
-
-    def _work(self, call_in_loop: Callable[..., object], ended: Callable[[], None]) -> None:
-        while (entry := self._jobs.get()) is not None and not self._closed:
-            job, done = entry
-            call_in_loop(done, raised_by(job))
-            del entry, job, done  # do not keep a snapshot alive while idle
-        call_in_loop(ended)
 
 
 class StorageWriter:

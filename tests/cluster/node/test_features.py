@@ -1,5 +1,6 @@
 """A node imports Raft, the key space and two-phase commit only when needed, and behaves the same either way."""
 
+import threading
 from contextlib import closing
 from contextvars import ContextVar
 from unittest import mock
@@ -156,6 +157,26 @@ async def test_logs_are_locked_before_and_after_the_first_use_until_the_node_clo
         with pytest.raises(StorageError, match="in use"):
             await new_node(tmp_path).open()
     assert content_of(tmp_path)["transactions/votes"] == []
+
+
+@slow
+async def test_writer_threads_start_with_the_first_transaction_and_end_with_the_node(tmp_path):
+    def writers():
+        return [
+            thread for thread in threading.enumerate() if thread.name == "orbit_net writer" and thread not in others
+        ]
+
+    others = threading.enumerate()
+    node = new_node(tmp_path)
+    node.register_participant("Purse", Purse())
+    async with node:
+        await node.wait_ready()
+        assert writers() == []
+        await deposit(node, 1)
+        threads = writers()
+    for thread in threads:
+        thread.join(10)
+    assert [thread.is_alive() for thread in threads] == [False, False]
 
 
 def test_standby_has_the_methods_descriptors_and_warning_of_the_transaction_service():

@@ -16,8 +16,8 @@ from anyio._backends._asyncio import CancelScope
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.user_errors import raised_by
+from orbit_net._base.aio.writer_thread import WriterThread
 from orbit_net._base.observe.topics import stopwatch
-from orbit_net._cluster.raft.storage_writer import WriterThread
 
 __all__ = ["environment"]
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 from threading import Lock
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.deprecation import warn_deprecated
@@ -285,6 +286,16 @@ class DiskVoteLog(_DiskRecords):
         Returns once they are durable. Raises :class:`StorageError` if the write fails.
         """
         self._write(records)
+
+
+_BUILT_IN_WRITES: Final = (DiskLog.write, DiskVoteLog.write)
+
+
+def is_built_in_write(write: object) -> bool:
+    """Return whether a log's ``write`` runs no code of the application: no override, no patch and no ``files``."""
+    if type(write) is not MethodType or write.__func__ not in _BUILT_IN_WRITES:
+        return False
+    return type(getattr(write.__self__, "_files", None)) is LocalFiles
 
 
 @set_module("orbit_net.transactions")

@@ -10,15 +10,17 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.threads import run_cleanup, run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
+from orbit_net._base.aio.writer_thread import WriterThread
 from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
+from orbit_net._cluster.transactions.storage.disk import is_built_in_write
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._cluster.transactions.core.effects import Effects
 
@@ -75,6 +77,9 @@ class Journal(Generic[Record]):
     """Writes one log's records in order. Records that arrive during a write form the next batch (group commit).
 
     ``failed`` is called once, with the first log error. Nothing is written after it.
+
+    The built-in disk logs are written on a thread that lasts from the first write to the end of :meth:`run`. The
+    application's code runs in anyio's worker threads, where it has its context variables and ``from_thread``.
     """
 
     def __init__(self, log: Log, failed: Callable[[StorageError], None]) -> None:
@@ -82,11 +87,13 @@ class Journal(Generic[Record]):
         self._log = log
         self._failed = failed
         self._queue: deque[tuple[tuple[Record, ...], Callable[[], None]]] = deque()
+        self._handed_over: list[Record] = []  # a batch whose thread has not yet started to write it
+        self._thread = WriterThread()
         self._lazy: list[Record] = []
         self._busy = False
         self._closed = False
-        self._work = Signal()
-        self._grown = Signal()
+        self._work = LoneSignal()
+        self._grown = LoneSignal()
         self._waiting: dict[anyio.Event, None] = {}  # woken in insertion order
 
     async def load(self) -> Any:
@@ -158,23 +165,38 @@ class Journal(Generic[Record]):
 
     async def run(self) -> None:
         """Write batches until cancelled or the log fails. A write in progress completes despite cancellation."""
-        while self.failure is None:
-            while not self._queue:
-                await self._work.wait()
-            batch, self._queue = self._queue, deque()
-            # Effects without records are queued too, because their messages may depend on earlier records.
-            records = [record for some, _ in batch for record in some]
-            self._busy = True
-            raised = None
-            if records:
-                raised = await run_to_completion(raised_by, partial(self._write, records))
-            if raised is not None:
-                self._fail(raised)
-                return
-            self._busy = False
-            self._grown.set()
-            for _, follow in batch:
-                follow()
+        async with self._thread:
+            while self.failure is None:
+                if self._queue:
+                    await anyio.lowlevel.checkpoint_if_cancelled()
+                while not self._queue:
+                    await self._work.wait()
+                batch, self._queue = self._queue, deque()
+                # Effects without records are queued too, because their messages may depend on earlier records.
+                records = [record for some, _ in batch for record in some]
+                self._busy = True
+                raised = None
+                if records:
+                    raised = await self._write_in_thread(records)
+                if raised is not None:
+                    self._fail(raised)
+                    return
+                self._busy = False
+                # Only shorten() asks a user's log, which may not expect the question during a checkpoint.
+                if not is_built_in_write(self._log.write) or self._log.checkpoint_due:
+                    self._grown.set()
+                for _, follow in batch:
+                    follow()
+
+    def _write_in_thread(self, records: list[Record]) -> Awaitable[BaseException | None]:
+        def write() -> None:
+            self._handed_over = []
+            self._write(records)
+
+        self._handed_over = records
+        if is_built_in_write(self._log.write):
+            return self._thread.complete(write)
+        return run_to_completion(raised_by, write)
 
     async def shorten(self) -> None:
         """Run checkpoints when they are due, concurrently with :meth:`run`, so that they do not delay commits."""
@@ -202,9 +224,10 @@ class Journal(Generic[Record]):
         """Flush the remaining records, unless the log has failed, and close it."""
         self._closed = True
         self._release()
-        left = [record for some, _ in self._queue for record in some] + self._lazy
+        # Cancellation may have kept a batch from starting. Without it, the later records would follow a gap.
+        left = self._handed_over + [record for some, _ in self._queue for record in some] + self._lazy
         self._queue.clear()
-        self._lazy = []
+        self._handed_over, self._lazy = [], []
 
         def close() -> None:
             try:
