@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 from anyio.lowlevel import checkpoint
 
-from orbit_net._base.aio.backend import LoneSignal
+from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
@@ -95,6 +95,7 @@ class Driver:
         self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
         self._committed: EntryId | None = None
         """An entry that is known to be committed, until this node's log has committed it too."""
+        self._clock = current_backend().clock
         self._ticker = Ticker(config.tick, self._on_tick)
         self._has_applied = False  # since the compactor last looked
         self._turn_due = False
@@ -338,7 +339,7 @@ class Driver:
             elapsed = self._ticker.take()
             if elapsed or self.core.config.lease_reads:
                 # Another leader may have been elected during a pause, so the lease ages by the clock, not by ticks.
-                self.core.now = anyio.current_time() / self._config.tick
+                self.core.now = self._clock() / self._config.tick
             if elapsed:
                 for _ in range(elapsed.passed):
                     self.core.tick(self.core.now)

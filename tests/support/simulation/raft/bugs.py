@@ -249,7 +249,7 @@ BUGS = {
     "a lease does not age while the process stands still": Bug(
         Driver,
         "_turn",
-        "self.core.now = anyio.current_time() / self._config.tick",
+        "self.core.now = self._clock() / self._config.tick",
         "self.core.now += 1",
         LEASES,
     ),
