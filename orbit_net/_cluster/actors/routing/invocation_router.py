@@ -21,6 +21,7 @@ from orbit_net._cluster.actors.links.call_order import Forwarding, TrailKey, Tra
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
 from orbit_net._cluster.actors.routing.connection_service import answer_about
+from orbit_net._cluster.directory.placement import choose
 from orbit_net.errors import LeaseExpired, OrbitError
 from orbit_net.model import (
     MAX_DECLINED,
@@ -236,10 +237,8 @@ class InvocationRouter:
                 waiting.add(invocation, reply_to, attempts)
             return
         owner = self._lookup.cached_owner(reference)
-        # The cached owner has just forwarded this, so the cache is stale. Trusting it would create a loop.
-        if owner is not None and owner == source and invocation.reason is InvocationReason.REROUTED:
-            self._lookup.disowned(reference, owner)
-            owner = self._lookup.cached_owner(reference)
+        if owner is not None and source is not None and invocation.reason is InvocationReason.REROUTED:
+            owner = self._owner_after_reroute(reference, owner, source)
         if not self._tasks.running:
             reply_to.answer(Failure("the node is not running"))
         # The cache is good enough for forwarding, but not for activating: another node may own the actor by now.
@@ -252,6 +251,27 @@ class InvocationRouter:
             self._tasks.start_soon(self._resolve, invocation)
         else:
             self._give(owner, None, invocation, reply_to, attempts)
+
+    def _owner_after_reroute(self, reference: AddressableReference, cached: NodeId, source: NodeId) -> NodeId | None:
+        """Return the next node of an invocation that ``source`` has forwarded, or None if that takes a lookup.
+
+        Stale caches can form a loop, and a static directory has no shared record that would correct them. There, each
+        further hop must make progress: it leads to a node that the hash ranks higher, or adds this one to ``declined``.
+        """
+        here, lookup = self._node_id, self._lookup
+        owner: NodeId | None = cached
+        if cached == source:
+            lookup.disowned(reference, cached)
+            owner = lookup.cached_owner(reference)
+        if owner is None or owner == here or here not in lookup.candidates(reference):
+            return owner
+        if not self._accepts(reference):
+            return None
+        if choose(reference, (here, owner)) == here:
+            # This node once declined the actor. If a peer still hosts it, the handover finds that peer.
+            lookup.disowned(reference, owner, found=here)
+            return lookup.cached_owner(reference)
+        return owner
 
     def _rejects_lookup(self, invocation: Invocation, reply_to: ReplyTo, attempts: int) -> bool:
         """Reject an invocation that must not wait for a lookup, and return whether it was rejected."""

@@ -155,6 +155,32 @@ async def test_actor_placed_off_a_full_node_is_not_duplicated_when_that_node_reg
         assert await nodes.deposit("a", second) == "b2"
 
 
+def make_stale_cycle(nodes, key):
+    """Make a name b as the actor's host, b name c, and c name a, as they can after each was full for a while."""
+    for name, passed_over in {"a": "ac", "b": "ab", "c": "bc"}.items():
+        for other in passed_over:
+            nodes[name].directory.disowned(AddressableReference("Account", key_of(key)), NodeId(other))
+
+
+@pytest.mark.parametrize("order", ["abc", "acb"])
+async def test_actor_is_found_although_stale_placements_form_a_cycle(order):
+    key = next(keys_ranked(order))
+    async with running("abc") as nodes:
+        make_stale_cycle(nodes, key)
+        results = [await nodes.deposit(through, key, timeout=1) for through in "abc"]
+    host = results[0][0]
+    assert results == [f"{host}1", f"{host}2", f"{host}3"]
+
+
+async def test_full_nodes_in_a_cycle_of_stale_placements_pass_the_actor_to_a_node_with_room():
+    keys = keys_ranked("abc")
+    async with running("abc", limit=1) as nodes:
+        assert [await nodes.deposit("a", next(keys)) for _ in range(2)] == ["a1", "b1"]
+        key = next(keys)
+        make_stale_cycle(nodes, key)
+        assert await nodes.deposit("a", key, timeout=1) == "c1"
+
+
 async def test_actor_activated_concurrently_on_two_nodes_ends_up_with_one_activation():
     key = next(keys_ranked("ba"))
     async with running("ab") as nodes:
