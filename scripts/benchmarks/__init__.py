@@ -3,6 +3,7 @@
     sections     the peers and workloads that are measured together (data)
     peers        the clients, servers and clusters under measurement
     isolation    abusive clients, and their effect on a server
+    whole        transactions and Raft writes, with the CPU time of all nodes
     workloads    the load that a client generates
     worker       the measured process
     processes    worker process management

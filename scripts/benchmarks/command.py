@@ -83,6 +83,8 @@ def _run(data: dict[str, Any], options: argparse.Namespace, file: Path | None) -
             data["sections"][name], peers = measure(section, plan, _log)
             failed += [f"{name}: {peer}" for peer in peers]
             if file is not None:
+                if options.only and data["sections"][name]:
+                    data.setdefault("later", {})[name] = describe(options.pypy, options.free_threaded)
                 # One line for each peer and workload.
                 file.write_text(re.sub(r"\n {5,}|\n {4}(?=\})", "", json.dumps(data, indent=1)) + "\n", "utf-8")
             print(page.section(name, data["sections"][name]), flush=True)

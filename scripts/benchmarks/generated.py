@@ -32,7 +32,7 @@ def generate(folder: Path, *, large: bool) -> None:
     wide = " ".join(f"{_TYPES[n % 4]} field_{n} = {n};" for n in range(1, 201))
     for name, text in {"wide": f"message Wide {{ {wide} }}", **({"large": _large_api()} if large else {})}.items():
         (folder / f"{name}.proto").write_text(f'syntax = "proto3"; package {name};\n{text}', "utf-8")
-    for name in ("shop.proto", "isolation/store.proto"):
+    for name in ("shop.proto", "isolation/store.proto", "whole/bank.proto"):
         shutil.copy(_HERE / name, folder)
     protos = [str(path) for path in folder.glob("*.proto")]
     orbit = [str(path) for name in _ORBIT for path in (_PROTOS / "orbit" / name).glob("*.proto")]

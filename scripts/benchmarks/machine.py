@@ -25,7 +25,7 @@ def describe(pypy: str | None, free_threaded: str | None = None) -> dict[str, st
         if program:
             output = subprocess.check_output([program, "--version"], text=True)
             versions += [f"{name} {number}" for number in re.findall(name + r"\D+([\d.]+)", output)[:1]]
-    for name in ("grpcio", "protobuf", "grpclib", "pygrpc-native", "connectrpc"):
+    for name in ("grpcio", "protobuf", "grpclib", "pygrpc-native", "connectrpc", "pysyncobj"):
         with suppress(metadata.PackageNotFoundError):
             versions.append(f"{name} {metadata.version(name)}")
     model, *_ = *re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text("utf-8")), platform.machine()

@@ -20,6 +20,7 @@ _HEAD = """\
 
 `make bench` generates this page, and keeps the samples in `docs/bench/samples.json`. Each section comes from one run.
 The last full run was on {date}, under Linux on {machine}, with {versions}.
+{later_runs}\
 
 Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. On
 another machine, even the ratios between cases can differ by much more than the confidence intervals shown here.
@@ -42,7 +43,7 @@ The tables use this notation:
 - ***orbit_net*** is a program that uses the native API. ***adapter*** is the grpcio program, run unchanged on
   orbit_net's [grpcio adapter](../migration/grpcio.md).
 
-[More benchmarks](../bench/details.md) covers pure-Python protobuf, fan-out, threads, actors and two-phase commit.
+[More benchmarks](../bench/details.md) covers pure-Python protobuf, fan-out, threads and actors.
 
 """
 _FOOT = """\
@@ -93,7 +94,7 @@ asyncio`.
 """
 _DETAILS = (
     *("pure", "arrays", "fan-out", "idle-streams", "threads", "gzip", "web-client"),
-    *("durable", "activation", "raft-messages", "transactions"),
+    *("durable", "activation", "raft-messages"),
 )
 """The sections of the second page. One in which a peer wins belongs on the first."""
 _SIDES = ("cpu_us", "server_us")
@@ -189,6 +190,7 @@ _BULK = {"64 KiB": _relative("pipelined-64kib"), "1 MiB": _relative("pipelined-1
 _START = {"CPU": _relative("start", ["cpu_ms"], " ms"), "elapsed": _relative("start", ["wall_ms"], " ms")}
 _WEB = {"one at a time": "one-string", "16 in flight": "string"}
 _CALLERS = {"1 caller": "one", "64 callers": "many"}
+_TRANSFERS = {**_CALLERS, "hot account": "hot"}
 
 TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     "transports": (
@@ -557,11 +559,36 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         of three nodes that sync their logs to disk.""",
         {title: _relative(work, ["rate"], "") for title, work in _CALLERS.items()},
     ),
+    "raft-cpu": (
+        "The CPU time of Raft",
+        """The table shows the CPU time of three nodes together, each in its own process. They are idle, or 64 writers
+        in the leader's process set values of 100 bytes. Election timeouts are 2 to 3.4 s. Heartbeats have each
+        library's default interval: 50 ms in orbit_net, and 100 ms in PySyncObj.
+
+        PySyncObj does not sync its log before it acknowledges entries, so the benchmark adds a sync for each batch. By
+        default it sends entries with the next heartbeat, which limits its rate.""",
+        {
+            "idle, CPU per second": _relative("idle", ["total_us"], " ms", per=1_000),
+            "CPU per write": _relative("many", ["total_us"]),
+            "writes/s": _relative("many", ["rate"], ""),
+        },
+    ),
     "transactions": (
-        "Two-phase commit",
-        """The table shows transactions per second. A transaction has a coordinator and two participants, which sync
-        their logs to disk.""",
-        {title: _rate(work) for title, work in _CALLERS.items()},
+        "Whole transactions",
+        """A transaction moves one unit between accounts on two nodes. A third process has the coordinator and the
+        callers. The first three columns show the CPU time of all three processes per transaction. With a *hot account*,
+        64 callers pay into the same one.
+
+        Every program syncs each vote, decision and commit to disk before it sends or acknowledges it, with group
+        commit. The caller waits for both acknowledgements. The balances are checked after each sample.
+
+        - *grpcio* is a plain two-phase commit on `grpc.aio`, with protobuf in C. It has locks and timeouts, but no
+          recovery, resending, detection of duplicates or checkpoints.
+        - *orbit_net* is `TransactionNode` with `StaticNodeResolver`.
+        - *own resolver* has only `resolve_node` and `resolve_addressable`, and sets `batch_messages=True`.""",
+        {title: _relative(work, ["total_us"]) for title, work in _TRANSFERS.items()}
+        | {"1 caller, coordinator/participants": _relative("one")}
+        | {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _TRANSFERS.items()},
     ),
 }
 """By section: the title, the text and the columns."""
@@ -589,10 +616,18 @@ def section(name: str, samples: Samples) -> str:
     return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table(head, rows)])
 
 
+def _later_runs(data: Mapping[str, Any]) -> str:
+    """Return a paragraph for each run that has replaced sections of the last full one."""
+    titles: dict[str, list[str]] = {}
+    for name, run in data.get("later", {}).items():
+        titles.setdefault("on {date}, on {machine}, with {versions}".format(**run), []).append(f"*{TABLES[name][0]}*")
+    return "".join(f"\nA later run measured {', '.join(some)}.\nIt was {run}.\n" for run, some in titles.items())
+
+
 def benchmarks(data: Mapping[str, Any]) -> str:
     """Return the main page."""
     sections = [section(name, data["sections"].get(name, {})) for name in TABLES if name not in _DETAILS]
-    return _HEAD.format(**data) + "\n".join([*filter(None, sections), _FOOT])
+    return _HEAD.format(**data, later_runs=_later_runs(data)) + "\n".join([*filter(None, sections), _FOOT])
 
 
 def details(data: Mapping[str, Any]) -> str:
@@ -605,6 +640,7 @@ _HEADLINE = (
     ("Actor invocation on a stream", "transports", "orbit_net, asyncio", "`OpenStream`, 64 in flight"),
     ("Health check through the pool", "transports", "orbit_net, asyncio", "pooled `Check`, 64 callers"),
     ("Prepare of a transaction", "transports", "orbit_net, asyncio", "Prepare, 64 callers"),
+    ("Whole durable transaction, 1 caller", "transactions", "orbit_net, asyncio", "1 caller, coordinator/participants"),
     ("Raft heartbeat to 4 nodes", "transports", "orbit_net, asyncio", "heartbeat to 4"),
     ("Reply of 1 row", "typical", "orbit_net, asyncio", "1 row"),
     ("Reply of 1,000 rows", "typical", "orbit_net, asyncio", "1,000 rows"),
@@ -622,6 +658,7 @@ def readme(data: Mapping[str, Any], text: str) -> str:
         if pair := re.match(r"([\d.]+)/([\d.]+)×", cell):
             rows.append([title, *(f"{float(ratio) * 100:.0f} %" for ratio in pair.groups())])
     table = _table(["CPU time, where grpcio's is 100 %", "Client", "Server"], rows)
-    caption = f"\nMeasured by `make bench` on {data['machine']}.\n"
+    machines = dict.fromkeys(data.get("later", {}).get(name, data)["machine"] for _, name, _, _ in _HEADLINE)
+    caption = f"\nMeasured by `make bench` on {', and in part on '.join(machines)}.\n"
     before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+\nMeasured by .*\n", text)
     return before + table + caption + after

@@ -55,6 +55,7 @@ class Worker:
             cwd=folder,
             env={**inherited, **(environment or {}), "PYTHONPATH": os.pathsep.join(filter(None, paths))},
         )
+        self.pid = self._process.pid
         self._lines: queue.Queue[str] = queue.Queue()
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()

@@ -261,5 +261,24 @@ SECTIONS = {
         ],
         stretch=3,
     ),
-    "transactions": Section(("one", "many"), _loops("orbit_net", "clusters.transactions.bench", argument="2")),
+    "raft-cpu": Section(
+        ("idle", "many"),
+        [
+            Peer("PySyncObj", "benchmarks.whole.store", argument="store_pysyncobj"),
+            *_loops("orbit_net", "benchmarks.whole.store", argument="store_orbit"),
+        ],
+        stretch=4,
+        max_repetitions=13,
+    ),
+    "transactions": Section(
+        ("one", "many", "hot"),
+        [
+            Peer("grpcio", "benchmarks.whole.bank", argument="bank_grpcio"),
+            *_loops("orbit_net", "benchmarks.whole.bank", argument="bank_orbit"),
+            Peer("own resolver, asyncio", "benchmarks.whole.bank", argument="bank_orbit own"),
+        ],
+        stretch=1.6,
+        has_protos=True,
+        max_repetitions=15,
+    ),
 }

@@ -33,7 +33,7 @@ durations: .venv-full/group-integrations node-tools tonic-peer ## measure the te
 
 PYPY = $(wildcard .venv-pypy/bin/python)
 FREE_THREADED = $(wildcard .venv-3.14t/bin/python)
-bench: .venv-full/group-bench ## compare with grpcio, grpclib, connectrpc and etcd, and rewrite the benchmark page; more after make python-pypy python-3.14t
+bench: .venv-full/group-bench ## compare with grpcio, grpclib, connectrpc, PySyncObj and etcd, and rewrite the benchmark page; more after make python-pypy python-3.14t
 	$(BIN)/python scripts/bench.py $(if $(PYPY),--pypy $(PYPY)) $(if $(FREE_THREADED),--free-threaded $(FREE_THREADED))
 
 profile: .venv-full/installed ## profile a call: WORK=unary, one-by-one, ping-pong, 3mb…

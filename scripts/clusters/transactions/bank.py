@@ -25,10 +25,7 @@ def account(node: str, number: int) -> AddressableReference:
 
 
 class BankAccount:
-    """A non-negative balance with a history of up to ``remember`` transfers."""
-
-    def __init__(self, remember: int = 1_000_000) -> None:
-        self._remember = remember
+    """A non-negative balance with the history of its transfers."""
 
     def initial(self, actor: AddressableReference) -> dict[str, Any]:
         return {"balance": INITIAL, "transfers": []}
@@ -39,7 +36,7 @@ class BankAccount:
         amount = data["amount"] * (1 if operation.operation_type == "credit" else -1)
         if state["balance"] + amount < 0:
             raise TransactionRefused("not enough money")
-        transfers = [*state["transfers"], data["transfer"]][-self._remember :] if self._remember else []
+        transfers = [*state["transfers"], data["transfer"]]
         return {"balance": state["balance"] + amount, "transfers": transfers}
 
 

@@ -15,29 +15,18 @@ _NODE = Path(__file__).with_name("node.py")
 
 
 class Cluster(NodeProcesses[BankStub]):
-    """Nodes with ``accounts`` each. ``guest`` is an external node and its address."""
+    """Nodes with ``accounts`` each."""
 
-    def __init__(
-        self,
-        size: int,
-        directory: Path | None,
-        backend: str,
-        *,
-        accounts: int,
-        remember: int = 1_000_000,
-        guest: str = "",
-    ) -> None:
+    def __init__(self, size: int, directory: Path | None, backend: str, *, accounts: int) -> None:
         super().__init__(size)
-        self.guest = {guest: self.hosts["a"].rpartition(".")[0] + ".99"} if guest else {}
         self.accounts = accounts
-        self._remember = remember
         self._directory = directory
         self._backend = backend
 
     def command(self, name: str) -> list[str]:
         directory = "-" if self._directory is None else str(self._directory / name)
-        command = [sys.executable, str(_NODE), self._backend, name, directory, str(self.accounts), str(self._remember)]
-        return command + [f"{peer}={host}" for peer, host in (self.hosts | self.guest).items()]
+        command = [sys.executable, str(_NODE), self._backend, name, directory, str(self.accounts)]
+        return command + [f"{peer}={host}" for peer, host in self.hosts.items()]
 
     def connect(self, host: str, settings: ChannelSettings) -> tuple[Channel, BankStub]:
         """Return a channel to the bank at ``host`` and its stub."""

@@ -1,6 +1,6 @@
 """A bank node process. Prints a line when it is ready.
 
-``node.py BACKEND NAME DIRECTORY|- ACCOUNTS REMEMBER NAME=HOST…``
+``node.py BACKEND NAME DIRECTORY|- ACCOUNTS NAME=HOST…``
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def infos(hosts: dict[str, str]) -> list[NodeInfo]:
     ]
 
 
-async def run(name: str, directory: str, accounts: int, remember: int, hosts: dict[str, str]) -> None:
+async def run(name: str, directory: str, accounts: int, hosts: dict[str, str]) -> None:
     """Serve until killed."""
     fuse = CrashPoint()
     durable = directory != "-"
@@ -50,7 +50,7 @@ async def run(name: str, directory: str, accounts: int, remember: int, hosts: di
         participant_config=ParticipantConfig(ask_max=2.0),
         pool=pool,
     )
-    node.register(f"Account-{name}", BankAccount(remember))
+    node.register(f"Account-{name}", BankAccount())
     settings = ServerSettings(max_concurrent_streams=1_000)
     bank = BankService(name, node, accounts, fuse.arm)
     async with (
@@ -66,7 +66,7 @@ async def run(name: str, directory: str, accounts: int, remember: int, hosts: di
 
 
 if __name__ == "__main__":
-    backend, name, directory, accounts, remember, *others = sys.argv[1:]
+    backend, name, directory, accounts, *others = sys.argv[1:]
     hosts = dict(other.split("=") for other in others)
     logging.getLogger("orbit_net").setLevel(logging.ERROR)  # injected faults would flood the log
-    anyio.run(run, name, directory, int(accounts), int(remember), hosts, backend=backend)
+    anyio.run(run, name, directory, int(accounts), hosts, backend=backend)

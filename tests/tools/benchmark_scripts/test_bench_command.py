@@ -61,3 +61,14 @@ def test_partial_benchmark_replaces_its_section_only_on_request(root, monkeypatc
         expected["sections"]["raft"] = {}
     assert main(["--only", "raft", *["--write"] * write], root) == 0
     assert json.loads((root / DATA).read_text("utf-8")) == expected
+
+
+def test_section_from_another_machine_is_attributed_to_it(root, monkeypatch):
+    stored = json.loads((root / DATA).read_text("utf-8"))
+    monkeypatch.setattr(command, "measure", lambda *_: (stored["sections"]["blocking"], []))
+    monkeypatch.setattr(command, "describe", lambda *_: {"date": "today", "machine": "8 cores", "versions": "v1"})
+    assert main(["--only", "blocking", "--write"], root) == 0
+    page = (root / PAGE).read_text("utf-8")
+    assert f"under Linux on {stored['machine']}" in page
+    assert "measured *Blocking clients and handlers*.\nIt was on today, on 8 cores, with v1." in page
+    assert ", and in part on 8 cores." in (root / "README.md").read_text("utf-8")
