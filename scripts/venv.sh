@@ -9,7 +9,7 @@ python=$1 wheel=$2 venv=.venv-$3 interpreter=$4
 constraints=$(mktemp)
 trap 'rm -f "$constraints"' EXIT
 case $3 in
-    3.12) "$python" scripts/oldest.py >"$constraints" ;;
+    3.12) "$python" scripts/oldest.py trio >"$constraints" ;;
     *) cp constraints.txt "$constraints" ;;
 esac
 cat tests/constraints.txt >>"$constraints"

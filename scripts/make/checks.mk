@@ -4,6 +4,7 @@
 JOBS ?= 3
 PARALLEL = -q -n $(JOBS) --dist worksteal
 SEED ?= 1
+OLDEST_PYTHON := 3.11.0
 NEWEST_PYTHON := 3.15
 
 # SHORT=1 selects the shorter runs of the gate and the release check: $(call pick,SHORT,FULL).
@@ -49,7 +50,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 
 .PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills floods costs timed mutants wallets \
 	silence demo-etcd threads eager uvloop pure interop grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
-	web-clients manual-layout web-channel windows
+	web-clients manual-layout web-channel windows oldest
 
 ## Longer checks (SHORT=1 shortens them, as the gate and the release check do):
 
@@ -143,6 +144,16 @@ SAMPLE_3.14 := --sample=4
 SAMPLE_3.14t := --sample=5
 SAMPLE_3.15 := --sample=5
 SAMPLE_pypy := --sample=12
+
+# The tests marked slow use protoc and other peers, whose pinned versions need a newer protobuf.
+# The oldest typer imports names that the newest click deprecates.
+oldest: .venv/ready ## test the compiler and the command line on the oldest Python, with the oldest dependencies
+	@python=$$(sh scripts/find_python.sh $(OLDEST_PYTHON)) || { $(call without,Python $(OLDEST_PYTHON)); exit; }; set -ex; \
+	"$$python" -m venv --without-pip .venv-oldest; \
+	$(PURE)/python scripts/oldest.py trio compiler cli > .venv-oldest/pins; \
+	$(PIP) --python .venv-oldest install -q --no-compile -c .venv-oldest/pins --group pure --editable '.[cli]'; \
+	.venv-oldest/bin/pytest -q -W "ignore:'click.:DeprecationWarning" \
+		-m 'not slow and not release and not stress and not timed' tests/compiler tests/tools/cli
 
 threads: dist/wheel ## run the tests of threads on free-threaded Python
 	$(MAKE) -o dist/wheel python-3.14t SHORT= TESTS="-m 'not stress' $(THREADS)"

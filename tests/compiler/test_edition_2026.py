@@ -6,7 +6,7 @@ from base64 import b64decode
 import pytest
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest
-from google.protobuf.descriptor_pb2 import EDITION_2026, FileDescriptorSet
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from orbit_net._rpc.server.web.parameters import read_value
 from orbit_net._rpc.server.web.schema import ApiSchema
@@ -21,7 +21,11 @@ from orbit_net.compiler.frontend import read_files
 from orbit_net.compiler.frontend.writer import serialize
 from orbit_net.compiler.sources.inputs import Inputs
 from orbit_net.errors import DecodeError
+from support.editions import HAS_LATER_EDITIONS, NO_LATER_EDITIONS
 
+pytestmark = pytest.mark.skipif(not HAS_LATER_EDITIONS, reason=NO_LATER_EDITIONS)
+
+EDITION_2026 = 1002
 SHOP = """\
 edition = "2026";
 package shop;

@@ -14,6 +14,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from orbit_net.codec import Codec
 from orbit_net.compiler import generate
 from orbit_net.errors import EncodeError
+from support.editions import HAS_LATER_EDITIONS
 from support.google_classes import Generated, compare, fill
 
 Gen = Callable[[dict[str, str]], str]
@@ -72,6 +73,8 @@ PROTOS = {
         message M { int32 b = 2; int32 a = 1 [features.field_presence = IMPLICIT];
           repeated int32 c = 3 [features.repeated_field_encoding = EXPANDED]; repeated int32 d = 4; }""",
 }
+if not HAS_LATER_EDITIONS:
+    del PROTOS["later.proto"]
 
 
 @pytest.fixture(scope="module")

@@ -15,13 +15,14 @@ _ESCAPE: Final = (
 _NUMBER: Final = r"(?>0[xX][0-9a-fA-F]+|0[0-7]+|(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)"
 # Every alternative either matches or leaves the text to a later one that does, so the scan is linear.
 # A repeated group has no possessive character set inside: PyPy would stop repeating after it.
+# Each ends with an alternative that fails at once: CPython before 3.11.5 keeps the position of the last failed one.
 _TOKEN: Final = re.compile(
-    rf"""(?:[ \t\n\r\v\f]+|//[^\n\0]*|/\*(?:[^*/\0]+|\*(?!/)|/(?!\*))*+\*/)*+
+    rf"""(?:[ \t\n\r\v\f]+|//[^\n\0]*|/\*(?:[^*/\0]+|\*(?!/)|/(?!\*)|(?!))*+\*/|(?!))*+
     (?:(?P<valid>[A-Za-z_]\w*+(?!\.[0-9])|{_NUMBER}(?![\w.])
-        |"(?:[^"\\\n\0]+|{_ESCAPE})*+"|'(?:[^'\\\n\0]+|{_ESCAPE})*+'
+        |"(?:[^"\\\n\0]+|{_ESCAPE}|(?!))*+"|'(?:[^'\\\n\0]+|{_ESCAPE}|(?!))*+'
         |/(?!\*)|\.(?![0-9])|[!#-&(-\-:-@\[-^`{{-\x7f]|\Z)
     |(?P<comment>/\*(?s:.*?)(?:\*/|\Z))
-    |(?P<string>"(?:[^"\\\n]|\\.)*+"?|'(?:[^'\\\n]|\\.)*+'?)
+    |(?P<string>"(?:[^"\\\n]|\\.|(?!))*+"?|'(?:[^'\\\n]|\\.|(?!))*+'?)
     |(?P<number>[\w.]+)
     |(?P<character>[^ -~\n]+))""",
     re.VERBOSE | re.ASCII,

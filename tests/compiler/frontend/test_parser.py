@@ -9,6 +9,7 @@ from compiler.frontend.invalid_files import INVALID, P3, SAMPLES
 from orbit_net.compiler import CompileError
 from orbit_net.compiler.frontend import read_protos
 from orbit_net.compiler.sources.inputs import Inputs
+from support.editions import HAS_LATER_EDITIONS, NO_LATER_EDITIONS
 
 pytestmark = pytest.mark.once
 
@@ -32,6 +33,8 @@ def errors(read, source):
 
 @pytest.mark.parametrize(("source", "reason"), INVALID, ids=[reason for _, reason in INVALID])
 def test_invalid_proto_file_is_rejected_with_line_and_column(read, source, reason):
+    if reason == "was removed" and not HAS_LATER_EDITIONS:
+        pytest.skip(NO_LATER_EDITIONS)
     [(line, column, _), *_] = [error for error in errors(read, source) if reason in error[2]]
     assert 0 < column <= len(source.splitlines()[line - 1]) + 1
 
@@ -95,3 +98,9 @@ def test_chain_of_1200_imports_compiles(read, tmp_path):
     for number in range(1200):
         (tmp_path / f"{number}.proto").write_text(f'import "{number + 1}.proto";' * (number < 1199))
     assert read('import "0.proto";').dependency == ["0.proto"]
+
+
+def test_block_comments_and_escapes_are_read_whole(read):
+    """``re`` of CPython before 3.11.5 has a bug in possessive groups. ``make oldest`` runs this there."""
+    file = read(f'/*\n * Copyright a/b **/\n{P3}/**/ option java_package = "a\\x41"; /* M */ message M {{}}')
+    assert (file.options.java_package, file.message_type[0].name) == ("aA", "M")

@@ -176,3 +176,9 @@ def test_shell_completion_offers_commands_and_options(words, expected):
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_completion_script_is_generated_for_each_shell(shell):
     assert "_ORBIT_NET_COMPLETE=complete" in asked_by_a_shell(_ORBIT_NET_COMPLETE=f"source_{shell}")
+
+
+def test_missing_argument_is_a_usage_error(capsys):
+    """typer before 0.18 passes None for it with click 8.3. ``make oldest`` runs this with the oldest allowed typer."""
+    assert main(["call"]) == 2
+    assert "missing argument" in capsys.readouterr().err.lower()
