@@ -73,7 +73,7 @@ class ChannelSettings:
         connection_window: HTTP/2 receive window of the connection.
         compression: Default request compression, "gzip", "deflate" or "zstd"; None for none. zstd needs Python 3.14
             or the package ``backports.zstd``.
-        accept_compression: The encodings accepted in responses. The default has zstd only with ``compression="zstd"``.
+        accept_compression: The encodings accepted in responses. The default has zstd only for calls that send it.
         authority: Overrides the ``:authority`` header.
         user_agent: Overrides the ``user-agent`` header.
         retry: Channel-wide limits on retries.

@@ -30,6 +30,10 @@ TEXT = b"a text that repeats itself, " * 1_000
 NOISE = Random(1).randbytes(20_000)
 
 
+class ProtoCodec(RawCodec):
+    __content_subtype__ = "proto"
+
+
 @pytest.fixture
 def library():
     return zstd.library() or pytest.skip(zstd.MISSING)
@@ -93,9 +97,6 @@ async def test_default_server_rejects_zstd_and_default_client_gets_none(library)
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "grpc-web", "connect"])
 async def test_calls_are_compressed_in_both_directions_within_the_limit(library, protocol):
-    class ProtoCodec(RawCodec):
-        __content_subtype__ = "proto"
-
     settings = ServerSettings(compression="zstd", max_receive_message=MIB)
     sending, received = ChannelSettings(compression="zstd"), []
     async with Server([Echo()], codec=ProtoCodec(), settings=settings, web=True) as server:
@@ -168,3 +169,17 @@ def test_truncated_invalid_and_concatenated_frames_are_internal(library):
     assert fault(NOISE).status is Status.INTERNAL
     with pytest.raises(MessageError, match="not accepted"):
         decompress(frame, "zstd", ENCODINGS, MIB)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["grpc", "grpc-web", "connect"])
+@pytest.mark.parametrize("given", [{}, {"accept_compression": ["gzip"]}], ids=["default", "explicit"])
+async def test_call_that_sends_zstd_accepts_it_unless_the_accepted_encodings_are_set(library, protocol, given):
+    codec, received = ProtoCodec(), []
+    async with Server([Echo()], codec=codec, settings=ServerSettings(compression="zstd"), web=True) as server:
+        [target] = await server.listen("127.0.0.1:0")
+        async with Channel(target, codec=codec, settings=ChannelSettings(**given), protocol=protocol) as channel:
+            with observe(received.append, MessageReceived):
+                assert await EchoStub(channel).unary(TEXT, compression="zstd") == TEXT
+                assert await EchoStub(channel).unary(TEXT) == TEXT
+    assert [event.compressed_size < len(TEXT) for event in received] == [True, not given, False, False]

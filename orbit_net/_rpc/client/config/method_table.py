@@ -13,7 +13,7 @@ from orbit_net import __version__
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.http2 import HeaderTemplate
-from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header, encoding_problem
+from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header, accepted_with, encoding_problem
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ class MethodTable:
                 (b"te", b"trailers"),
                 (b"content-type", self.content_type),
                 *([] if compression is None else [(b"grpc-encoding", compression.encode())]),
-                (b"grpc-accept-encoding", accept_header(self._settings.accept_compression)),
+                (b"grpc-accept-encoding", accept_header(accepted_with(compression, self._settings.accept_compression))),
                 (b"user-agent", self._user_agent),
             ]
         )

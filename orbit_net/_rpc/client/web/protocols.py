@@ -16,7 +16,7 @@ from urllib.parse import quote
 from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.client.web.stream import WebClientStream, headers_too_large
 from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate, zstd
-from orbit_net._rpc.http2.compression import ZSTD, accept_header, decompress, stored
+from orbit_net._rpc.http2.compression import ZSTD, accept_header, accepted_with, decompress, stored
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, encode_binary, encode_message
@@ -59,7 +59,7 @@ class Adapter(WebClientStream):
     def request_fields(cls, codec: bytes, compression: str | None, accepted: Collection[str]) -> list[Field]:
         """Return the protocol's constant request headers."""
         named = () if compression is None else ((cls.encoding_header, compression.encode()),)
-        accept = cls.accept_header, accept_header(accepted)
+        accept = cls.accept_header, accept_header(accepted_with(compression, accepted))
         return [(b"content-type", cls.type_prefix + codec), *named, accept, *cls.constants]
 
     def _read_head(self, head: HeaderBlock) -> None:
@@ -92,7 +92,7 @@ class Adapter(WebClientStream):
         status = Status.INTERNAL if other_codec else status_from_http(http_status)
         if is_grpc(kind):
             return MessageError(status, f"{text}: the server may have only native gRPC")
-        accepts_zstd = ZSTD in self._template.settings.accept_compression
+        accepts_zstd = ZSTD in self._template.accepted
         return MessageError(status, text + describe_page(*_inflated(head, bytes(self._body), accepts_zstd)))
 
     def _explained(self, error: MessageError) -> MessageError:
@@ -103,7 +103,7 @@ class Adapter(WebClientStream):
         assert self._initial is not None
         settings = self._template.settings
         limit = _STATUS_SLACK * settings.max_header_list
-        return decompress(data, self._initial.encoding, settings.accept_compression, limit)
+        return decompress(data, self._initial.encoding, self._template.accepted, limit)
 
 
 def _inflated(head: HeaderBlock, body: bytes, accepts_zstd: bool) -> tuple[HeaderBlock, bytes]:
@@ -332,7 +332,7 @@ class ConnectUnaryClient(_Connect):
             if encoding is None:
                 is_json = self._foreign or self._template.content_type.endswith(b"/json")
                 return is_json and isinstance(read_json(body), dict)
-            decompress(body, encoding, self._template.settings.accept_compression, self._limit)
+            decompress(body, encoding, self._template.accepted, self._limit)
         except (ValueError, MessageError):
             return False
         return True
