@@ -90,7 +90,7 @@ class _ConventionalTraces(Traces):
     def _describe(self, call: CallRecord) -> tuple[str, Attributes]:
         is_known = call.side == "client" or call.registered
         method = self._conventions.of_method(call.method if is_known else None)
-        server = server_attributes(call.target if call.side == "client" else _authority_of(call))
+        server = server_attributes(call.target if call.side == "client" else _authority_of(call), call.side)
         return _name_of(call, self._conventions, is_known=is_known), method | server
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
 from orbit_net.errors import ConfigurationError
+from orbit_net.net import without_credentials
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -93,13 +94,13 @@ def is_error(status: Status, side: Side) -> bool:
 
 
 @lru_cache(maxsize=256)
-def server_attributes(target: str) -> Attributes:
-    """Return ``server.address`` and ``server.port``, or nothing if the target is no single address."""
+def server_attributes(target: str, side: Side = "client") -> Attributes:
+    """Return ``server.address`` and ``server.port``. A client's target that is no single address is given whole."""
     try:
         address = parse_target(target)
     except ConfigurationError:
-        return {}
+        return {"server.address": without_credentials(target)} if side == "client" else {}
     if isinstance(address, TcpAddress):
-        has_port = target.endswith(f":{address.port}")
+        has_port = target.removesuffix("/").endswith(f":{address.port}")
         return {"server.address": address.host} | ({"server.port": address.port} if has_port else {})
     return {"server.address": address.path}

@@ -256,3 +256,19 @@ async def test_measurements_add_the_stable_durations_only_after_the_opt_in(monke
     }
     assert {name: found for name, found in points.items() if name.startswith("rpc.")} == (expected if listed else {})
     assert "grpc.server.call.duration" in points
+
+
+async def test_each_target_has_a_server_address_in_the_stable_durations(monkeypatch):
+    monkeypatch.setenv(OPT_IN, "rpc")
+    reader = InMemoryMetricReader()
+    with Measurements(MeterProvider([reader])):
+        async with Server([Echo()], codec=RawCodec()) as server:
+            [first], [second] = await server.listen("127.0.0.1:0"), await server.listen("127.0.0.1:0")
+            balanced = f"static:{first},{second}"
+            for target in (balanced, f"http://{first}/"):
+                async with Channel(target, codec=RawCodec()) as channel:
+                    await EchoStub(channel).unary(b"x")
+    [scope] = reader.get_metrics_data().resource_metrics[0].scope_metrics
+    [points] = [metric.data.data_points for metric in scope.metrics if metric.name == "rpc.client.call.duration"]
+    servers = {point.attributes["server.address"]: point.attributes.get("server.port") for point in points}
+    assert servers == {balanced: None, "127.0.0.1": int(first.rpartition(":")[2])}
