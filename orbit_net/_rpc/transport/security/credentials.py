@@ -33,6 +33,7 @@ from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net._rpc.transport.security.x509 import (
     alternative_names,
     contains_der,
+    contains_unread_crl,
     excludes_servers,
     issuer_expiry,
     layout_hint,
@@ -166,6 +167,8 @@ def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
         roots = Roots(pem, _name(config.ca))
         if contains_der(pem):
             _log.warning("the ca %s holds a CRL or certificate in DER, which is ignored: convert it to PEM", roots.name)
+        if contains_unread_crl(pem):
+            _log.warning("the ca %s holds a CRL that is ignored: write it as PEM in ASCII, without quotes", roots.name)
         return roots
     if file := os.environ.get(_ROOTS):
         try:

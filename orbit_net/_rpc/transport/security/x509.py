@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from codecs import BOM_UTF8
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
@@ -24,6 +25,7 @@ _EXTENDED_KEY_USAGE: Final = b"\x55\x1d\x25"
 _SERVER_PURPOSES: Final = (b"\x2b\x06\x01\x05\x05\x07\x03\x01", b"\x55\x1d\x25\x00")
 """The object identifiers of serverAuth, and of anyExtendedKeyUsage, which some clients accept."""
 _KINDS_OF_NAME: Final = {0x82: "DNS", 0x86: "URI"}
+_CRL_START: Final = b"-----BEGIN X509 CRL-----"
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
 """A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
 _DAMAGED_LAYOUTS: Final = (
@@ -124,6 +126,17 @@ def layout_hint(*pems: bytes) -> str:
 def contains_der(pem: bytes) -> bool:
     """Return whether a binary certificate or CRL stands among the PEM blocks."""
     return _DER_START.search(pem) is not None
+
+
+def contains_unread_crl(pem: bytes) -> bool:
+    """Return whether a CRL that is not commented out is skipped, for example in UTF-16 or in a quoted string."""
+    lines = (line.removeprefix(BOM_UTF8).lstrip(b" \t") for line in pem.split(b"\n"))
+    for line in lines:
+        narrow = line.replace(b"\0", b"")
+        is_comment = narrow.startswith((b"#", b"//", b";"))
+        if _CRL_START in narrow and not line.startswith(_CRL_START) and not is_comment:
+            return True
+    return False
 
 
 def id_of(certificate: bytes) -> CertificateId:

@@ -137,6 +137,21 @@ def test_crl_in_der_is_logged(site, caplog):
     assert "in DER, which is ignored" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("written", "is_logged"),
+    [
+        pytest.param(lambda crl: crl.decode().encode("utf-16-le"), True, id="UTF-16"),
+        pytest.param(lambda crl: crl.decode().encode("utf-16"), True, id="UTF-16 with BOM"),
+        pytest.param(lambda crl: b'"' + crl.replace(b"\n", rb"\n") + b'"\n', True, id="quoted"),
+        pytest.param(lambda crl: b"# " + crl.replace(b"\n", b"\n# "), False, id="commented out"),
+        pytest.param(lambda crl: b"The X509 CRL of May\n" + crl, False, id="with a title"),
+    ],
+)
+def test_appended_crl_that_is_not_loaded_is_logged(site, caplog, written, is_logged):
+    Server([], tls=site.for_mtls(ca=site.authority.pem + written(site.authority.revoke(site.client))))
+    assert ("CRL that is ignored" in caplog.text) == is_logged
+
+
 def test_expired_intermediate_is_logged_unless_it_is_redundant(site, caplog):
     expired = site.stranger.expired("test authority").chain
     valid = site.stranger.issue("test authority").chain
