@@ -22,7 +22,7 @@ from orbit_net._rpc.transport.sockets.connector import connect_with
 from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave, race
 from orbit_net._rpc.transport.sockets.socket import has_own_lookup, lookup_keeping
 from orbit_net._rpc.transport.sockets.tunnel import tunnel_for
-from orbit_net.errors import ConnectError, NetworkError, OrbitError
+from orbit_net.errors import ConnectError, ConnectionLost, NetworkError, OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
@@ -298,6 +298,10 @@ class Dialer:
             reason = "the server is going away" if connection.going_away else "the connection was closed"
             error: ConnectError = ClosedBeforeUse(f"no gRPC connection to {self._name}: {reason}")
         else:
-            error = ConnectError(f"no gRPC connection to {self._name}: {connection.error}")
+            reason = str(connection.error)
+            # Go's TLS servers, such as etcd, close a plaintext connection without an alert.
+            if isinstance(connection.error, ConnectionLost) and connection.peer.certificate is None:
+                reason += "; if this channel is plaintext, check whether the server requires TLS"
+            error = ConnectError(f"no gRPC connection to {self._name}: {reason}")
         error._was_accepted = True  # noqa: SLF001 - not public
         return error

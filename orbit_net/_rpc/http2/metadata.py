@@ -125,6 +125,13 @@ def replace_metadata(fields: Iterable[tuple[bytes, bytes]], metadata: MetadataLi
     return encode_metadata(metadata) + [field for field in fields if field[0][:5] == b"grpc-"]
 
 
+def line_end_hint(value: object) -> str:
+    """Return the end of an error message for a secret that has kept the line ending of its file, or an empty string."""
+    if isinstance(value, str) and value.endswith(("\r", "\n")):
+        return "; it ends with a carriage return or a line feed: strip it"
+    return ""
+
+
 def _encode_pair(key: Any, value: Any, encode_key: Callable[[str], bytes]) -> tuple[bytes, bytes]:
     name = encode_key(key) if isinstance(key, str) else _reject_key(key)
     if name[-4:] == b"-bin":
@@ -135,7 +142,7 @@ def _encode_pair(key: Any, value: Any, encode_key: Callable[[str], bytes]) -> tu
         raise MetadataError(f"metadata {key!r}: the value must be a str, not {type(value).__name__}")
     if not (value.isascii() and value.isprintable()):
         shown = "the value" if _SECRET(key) else f"the value {value!r}"
-        raise MetadataError(f"metadata {key!r}: {shown} has a character outside printable ASCII")
+        raise MetadataError(f"metadata {key!r}: {shown} has a character outside printable ASCII{line_end_hint(value)}")
     # A value that begins or ends with a blank makes the whole request malformed (RFC 9113 §8.2.1).
     return name, value.strip(" ").encode()
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
 from orbit_net._rpc.client.call_credentials import provider_failure
+from orbit_net._rpc.http2.metadata import line_end_hint
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
 
@@ -34,7 +35,8 @@ class BearerToken:
 
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
         if isinstance(token, str) and not is_token(token):
-            raise ConfigurationError("the bearer token is empty, or has whitespace or a character outside ASCII")
+            text = "the bearer token is empty, or has whitespace or a character outside ASCII"
+            raise ConfigurationError(text + line_end_hint(token))
         if not isinstance(token, str) and not callable(token):
             raise ConfigurationError(f"a bearer token must be a str or an async function, not {type(token).__name__}")
         self._token = token
@@ -64,7 +66,6 @@ async def _ask(provider: Callable[[], Awaitable[str]]) -> str:
     except Exception as error:
         raise provider_failure(error, "the token provider") from error
     if not isinstance(token, str) or not is_token(token):
-        raise RpcError(
-            Status.UNAUTHENTICATED, "the token provider returned an invalid token: expected a str of visible ASCII"
-        )
+        text = "the token provider returned an invalid token: expected a str of visible ASCII"
+        raise RpcError(Status.UNAUTHENTICATED, text + line_end_hint(token))
     return token

@@ -224,6 +224,7 @@ async def test_channel_goes_idle_after_backoff_if_no_call_is_waiting():
         (b"SSH-2.0-OpenSSH_9.6\r\n", "does not speak HTTP/2: its first bytes are b'SSH-2.0-OpenSSH_"),
         (b"220", "does not speak HTTP/2: its first bytes are b'220'"),
         (b"", "closed by the peer"),
+        (b"", "requires TLS"),
         (b"\0\0\x06\x04\0\0\0\0\0\0\x05\0\0\0\0", "invalid SETTINGS: Setting 5 has invalid value 0"),
     ],
 )

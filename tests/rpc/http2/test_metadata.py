@@ -18,7 +18,8 @@ from orbit_net._rpc.http2.metadata import (
     encode_message,
     encode_metadata,
 )
-from orbit_net.errors import LocalProtocolError
+from orbit_net.errors import LocalProtocolError, OrbitError
+from orbit_net.interceptors import BearerToken
 from support.wirefuzz import fuzz
 
 pytestmark = pytest.mark.once
@@ -312,3 +313,10 @@ def test_status_message_is_decoded_as_by_a_rule_for_each_escape(pieces):
     value = b"".join(pieces)
     plain = re.sub(rb"%([0-9A-Fa-f]{2})", lambda match: bytes([int(match[1], 16)]), value)
     assert decode_message(value) == plain.decode("utf-8", "replace")
+
+
+@pytest.mark.parametrize("use", [BearerToken, lambda token: encode_metadata({"authorization": token})])
+def test_error_for_a_token_with_a_line_ending_names_that_and_not_the_token(use):
+    with pytest.raises(OrbitError, match="carriage return") as caught:
+        use("hunter2\r")
+    assert "hunter2" not in str(caught.value)
