@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Final
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
@@ -22,6 +22,9 @@ from orbit_net._base.validation import (
 )
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
+
+MAX_RAFT_MEMBERS: Final = 1_000
+"""The leader replicates to each member, so larger clusters are impractical."""
 
 
 @set_module("orbit_net.raft")

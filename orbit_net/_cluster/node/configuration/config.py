@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import instance, invalid_argument
-from orbit_net._cluster.feature_settings import ParticipantConfig, RaftConfig, TransactionConfig
+from orbit_net._cluster.feature_settings import MAX_RAFT_MEMBERS, ParticipantConfig, RaftConfig, TransactionConfig
+from orbit_net._cluster.model.convert import MAX_NAME
 from orbit_net._cluster.node.configuration.errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.configuration.keys import KEYS, NODE_RAFT, PEERS, SECTIONS
 from orbit_net._cluster.node.configuration.kinds import WrongValue
@@ -263,8 +264,23 @@ def _has_database(password: str | None, postgres: str | None) -> str | None:
     return None if password is None or postgres else "state.password is set, but state.postgres is missing"
 
 
+def _fits_directory(name: str, namespace: str, kind: str) -> str | None:
+    length = len(name + namespace)
+    if length <= MAX_NAME or kind == "static":  # that directory stores no names
+        return None
+    return f"node.name and node.namespace have {length} characters together; at most {MAX_NAME} are allowed"
+
+
+def _fits_raft(peers: Mapping[str, str], raft: object, kind: str, joins: object) -> str | None:
+    if len(peers) <= MAX_RAFT_MEMBERS or joins or not (raft or kind == "raft"):
+        return None
+    return f"peers has {len(peers)} nodes; Raft allows at most {MAX_RAFT_MEMBERS}"
+
+
 _RULES: Final[tuple[tuple[tuple[str, ...], Callable[..., str | None]], ...]] = (
     (("node.name", "peers"), _listed),
+    (("node.name", "node.namespace", "directory.kind"), _fits_directory),
+    (("peers", "node.raft", "directory.kind", "node.joins"), _fits_raft),
     (("node.advertise", "node.name", "node.listen", "peers"), _reachable),
     (("node.data", "node.raft", "directory.kind"), _has_data_folder),
     (("directory.endpoints", "directory.kind"), _has_endpoints),

@@ -192,6 +192,8 @@ def _of_environment(environment: Mapping[str, str]) -> Iterator[_Assignment]:
 def _of_variable(key: Key, text: str) -> _Assignment:
     """Docker's env files keep the quotes around a value. They are removed, unless the value is valid with them."""
     as_written = _parsed(key, text)
+    if isinstance(value := as_written.value, str) and (line := value.rstrip("\r\n")) != line.strip():
+        _log.warning("the spaces around the value of $%s are kept as part of it", key.variable)
     if isinstance(key.kind, FilePath) or (bare := without_quotes(text)) == text:  # a path has a rule of its own
         return as_written
     try:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import invalid_argument
+from orbit_net._cluster.feature_settings import MAX_RAFT_MEMBERS
 from orbit_net._cluster.model.frozen import builder
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import Entry
@@ -22,8 +23,6 @@ _new_entry: Final = builder(Entry)
 
 _HEAD: Final = struct.Struct("<QQqII")
 """Entry header: index, term, timestamp, command length, membership length."""
-_MAX_MEMBERS: Final = 1_000
-"""Maximum members. The leader replicates to each, so larger clusters are impractical."""
 _MAX_LENGTH: Final = 1_000
 """Maximum length of a node name or address. They appear in logs and errors."""
 _MAX_BYTES: Final = 1_048_576
@@ -76,8 +75,8 @@ def _membership(fields: dict[str, Any]) -> Membership:
     )
     if not membership.voters:
         raise ValueError("the membership has no voter")
-    if len(membership.members | addresses.keys() | hints.keys()) > _MAX_MEMBERS:
-        raise ValueError(f"there are more than {_MAX_MEMBERS} members")
+    if len(membership.members | addresses.keys() | hints.keys()) > MAX_RAFT_MEMBERS:
+        raise ValueError(f"there are more than {MAX_RAFT_MEMBERS} members")
     return membership
 
 

@@ -426,3 +426,10 @@ def test_quoted_path_that_already_has_data_stays_in_use(tmp_path, monkeypatch, c
     settings = read_settings(None, {"ORBIT_NET_NODE_DATA": "'/data'"}, {})
     assert settings.keys["node.data"].value == "'/data'"
     assert "exists as written" in caplog.text
+
+
+@pytest.mark.parametrize("path", ["/data ", "/data\N{NO-BREAK SPACE}", " /data"])
+def test_spaces_around_a_variable_are_kept_with_a_warning(path, caplog):
+    config = NodeConfig.load(environment={"ORBIT_NET_NODE_NAME": "a\r", "ORBIT_NET_NODE_DATA": path})
+    assert config.node.data == path
+    assert caplog.messages == ["the spaces around the value of $ORBIT_NET_NODE_DATA are kept as part of it"]

@@ -1,6 +1,7 @@
 """Validation of every configuration key, with cases generated from the table of keys."""
 
 import re
+from dataclasses import fields
 
 import pytest
 
@@ -152,3 +153,47 @@ def test_invalid_peer_address_is_reported_on_its_own_line(tmp_path):
     text = "[node]\nname = 'a'\n\n[peers]\na = 'h:1'\nb = 'h'\n"
     [mistake] = mistakes_of(tmp_path, text)
     assert mistake.startswith(f"{tmp_path / 'node.toml'}:6: {PEERS}.b is 'h'")
+
+
+ONLY_IN_CODE = {
+    "raft.core",
+    "raft.trusted",
+    "server.accept_compression",
+    "server.adaptive_window",
+    "server.connection_window",
+    "server.connections",
+    "server.flood",
+    "server.keepalive",
+    "server.life",
+    "server.max_send_message",
+    "server.patience",
+    "server.response_headers",
+    "server.stream_window",
+    "transactions.batch_messages",
+}
+
+
+def test_each_setting_has_a_key_or_is_listed_as_only_in_code():
+    settings = {f"{section}.{field.name}" for section, kind in SECTIONS.items() for field in fields(kind)}
+    assert settings - KEYS.keys() == ONLY_IN_CODE, "add the setting to configuration/keys.py, or to ONLY_IN_CODE"
+
+
+def with_directory(kind, name, peers=0):
+    addresses = {f"n{number}": f"127.0.0.1:{number + 1}" for number in range(peers)}
+    node = {"name": name, "data": ":memory:"}
+    return NodeConfig.load(environment={}, node=node, directory={"kind": kind}, peers=addresses)
+
+
+def test_more_peers_than_raft_allows_are_rejected_only_with_raft():
+    with_directory("raft", "n0", peers=1_000)
+    with_directory("static", "n0", peers=1_001)
+    with pytest.raises(ConfigurationMistakes, match="1001 nodes"):
+        with_directory("raft", "n0", peers=1_001)
+
+
+def test_name_that_the_directory_cannot_store_is_rejected():
+    longest = "n" * (512 - len("default"))
+    with_directory("raft", longest)
+    with_directory("static", longest + "n")
+    with pytest.raises(ConfigurationMistakes, match="513 characters"):
+        with_directory("raft", longest + "n")
