@@ -33,6 +33,7 @@ from orbit_net._cluster.raft.core.messages import (
 )
 from orbit_net._cluster.raft.routing import ReplyQueue
 from orbit_net._rpc.server.call import end_last
+from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.security import tls_of
@@ -121,6 +122,7 @@ class RaftService(RaftConsensusBase):
 
     async def exchange(self, stream: ServerStream[PeerMessageProto, PeerMessageProto]) -> None:
         """Receive a stream of Raft messages from one peer, until the peer ends it or the server shuts down."""
+        require_own_server(stream)
         replies = ReplyQueue()
         sender: str | None = None
         asking: str | None = None

@@ -30,6 +30,7 @@ from orbit_net._cluster.actors.links.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._cluster.actors.links.session import Session
 from orbit_net._cluster.actors.routing.announcement import announcement
 from orbit_net._cluster.auth.member_gate import MemberGate, check_authorized, check_claim, is_member
+from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import (
     AddressableReferenceConverter,
@@ -172,6 +173,7 @@ class OrbitConnectionService(ConnectionServiceBase):
             await self._serve(stream, receive)
 
     async def _serve(self, stream: ServerStream[MessageProto, MessageProto], receive: Receive) -> None:
+        require_own_server(stream)
         session = Session(
             self._node_id,
             stream,

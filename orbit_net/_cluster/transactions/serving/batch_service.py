@@ -24,6 +24,7 @@ from orbit_net._cluster.transactions.serving.authorization import targets_of
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.deadline import inherited_deadline
+from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net.errors import OrbitError
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageRequest,
@@ -83,6 +84,7 @@ class ExchangeService(TransactionExchangeBase):
 
     async def exchange(self, stream: ServerStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
         """Process one node's requests until it ends the stream or the server drains, then send the last responses."""
+        require_own_server(stream)
         stream.limit_messages(_MAX_FRAME_BYTES)
         stream.batch_writes = True
         failure: BaseException | None = None

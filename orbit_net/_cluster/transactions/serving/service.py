@@ -59,6 +59,7 @@ from orbit_net._cluster.transactions.transport import (
     coordinator_of,
 )
 from orbit_net._rpc.codec.generators.lists import new_messages
+from orbit_net._rpc.server.own_server import on_own_server
 from orbit_net.errors import InvocationFailed, OrbitError, TransactionRefused
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageResponse,
@@ -151,6 +152,7 @@ class TransactionService(TransactionServiceBase):
         self.participants: Participants = ParticipantRegistry() if participants is None else participants
         self.coordinator = coordinator
         self._cluster_tls = security and security.tls
+        self._has_authorize_hook = security is not None and security.authorize is not None
         self.exposed = None if security is not None else _EXPOSED
         self.gate = TransactionGate(node_id, resolver, security, sender)
         self._sender = sender
@@ -166,7 +168,10 @@ class TransactionService(TransactionServiceBase):
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handlers of this service and of the batching exchange stream."""
-        return super().__mapping__() | self._exchange.__mapping__()
+        handlers = super().__mapping__() | self._exchange.__mapping__()
+        if self._has_authorize_hook:  # the gate would take a call on grpclib's server for a direct one, and allow it
+            return {path: on_own_server(handler) for path, handler in handlers.items()}
+        return handlers
 
     def _accept_server_tasks(self, tasks: TaskOwner) -> None:
         self._branch_recovery.add_owner(tasks)
