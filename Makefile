@@ -8,12 +8,12 @@ BIN := .venv-full/$(SCRIPTS)
 # Otherwise each worker and subprocess would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help help-all demo gen test lint types docs record clean
+.PHONY: help help-all demo gen test transports lint types docs record clean
 
 describe = sed -n -e 's/^\#\# //p' -e 's/^\([a-z%-]*\):.*\#\# /  \1	/p' $(1) | sed 's/%/NAME/' | expand -t $(2)
 
 help:
-	@$(call describe,Makefile,11)
+	@$(call describe,Makefile,14)
 	@echo "make help-all also lists the longer checks, measurements and maintenance."
 
 help-all:
@@ -29,6 +29,9 @@ gen: .venv/ready ## regenerate the code from the protos
 
 test: $(if $(TESTS),.venv-full/installed,.venv/installed) ## run the quick tests, or with TESTS=path all tests there
 	$(if $(TESTS),$(BIN)/pytest -q $(TESTS),$(PURE)/python scripts/quick_tests.py $(QUICK))
+
+transports: .venv-full/installed ## test the four transports and the pool, as the gate does
+	$(BIN)/pytest $(PARALLEL) --transports -m 'not stress and not timed and not release'
 
 lint: .venv-full/installed ## check style and import layers
 	$(BIN)/ruff check .

@@ -66,9 +66,8 @@ NETWORK_LAYER = (
     "rpc/services/health/",
 )
 """Path prefixes of the core: streaming, health, the transaction and Raft transports, the pool and generated code."""
-GATE = (
+TRANSPORTS = (
     *NETWORK_LAYER,
-    # The other tests of the four transports and the pool.
     "cluster/actors/links/",
     "cluster/actors/routing/test_departures.py",
     "cluster/actors/test_fuzz.py",
@@ -78,13 +77,24 @@ GATE = (
     "cluster/test_transport_cost.py",
     "cluster/transactions/",
     "interop/test_tonic",
+    "releases/test_raft_forwarding.py",
     "rpc/client/load_balancing/test_health_checks.py",
     "rpc/client/test_attempt_timeouts.py",
+    "rpc/client/test_cancelled_uploads.py",
     "rpc/client/test_default_keepalive.py",
     "rpc/client/test_outage_recovery.py",
     "rpc/client/test_transport_config.py",
+    "rpc/http2/test_small_frames.py",
     "rpc/interceptors/test_pool_and_cluster_clients.py",
     "rpc/server/test_drain.py",
+    "rpc/transport/test_lagging_peer.py",
+    "system/simulation/test_own_participants.py",
+    "system/test_block_errors.py",
+    "system/test_failing_loops.py",
+)
+"""Path prefixes of all tests of the four transports and the pool."""
+GATE = (
+    *TRANSPORTS,
     # The README, and the names, generated code and stored data of every release.
     "docs/test_readme.py",
     "releases/test_actor_records.py",
@@ -116,6 +126,7 @@ LOOP = "anyio_backend"
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=["quick", "slow", "release", "windows"], help="run one tier (default: all)")
+    parser.addoption("--transports", action="store_true", help="collect only the four transports and the pool")
     parser.addoption("--any-cost", action="store_true", help="with --tier: move no test because of its duration")
     parser.addoption("--shard", metavar="I/N", help="collect only the I-th of every N test files, from 1")
     parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
@@ -131,11 +142,14 @@ def pytest_configure():
 
 def pytest_ignore_collect(collection_path, config):
     tier = config.getoption("tier")
+    is_test_file = collection_path.match("test_*.py")
     if tier in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS):
         return True
-    if tier == "quick" and collection_path.match("test_*.py") and SLOW_FILE.search(collection_path.read_bytes()):
+    if tier == "quick" and is_test_file and SLOW_FILE.search(collection_path.read_bytes()):
         return True
-    if (shard := config.getoption("shard")) and collection_path.match("test_*.py"):
+    if config.getoption("transports") and is_test_file and not _is_in(collection_path, TRANSPORTS):
+        return True
+    if (shard := config.getoption("shard")) and is_test_file:
         number, count = map(int, shard.split("/"))
         return True if _file_numbers(config.rootpath)[collection_path] % count != number - 1 else None
     return None
@@ -182,10 +196,14 @@ def _select_tier(config, items):
     items[:] = [item for item in items if item in selected]
 
 
+def is_long(item):
+    """Return whether the marks or the folder of a case keep it out of the quick tier."""
+    return bool(_marks(item) & (RELEASE_MARKS | {"slow"})) or _is_in(item.path, SLOW_FOLDERS)
+
+
 def _quick_cases(items, costs):
     """Return the set of the items that belong to the quick tier."""
-    excluded = RELEASE_MARKS | {"slow"}
-    tests = _by_test(item for item in items if not _marks(item) & excluded and not _is_in(item.path, SLOW_FOLDERS))
+    tests = _by_test(item for item in items if not is_long(item))
     # The tests that start a server or a node reach much code that the cheap ones of their file do not.
     cheapest = {}
     for name in sorted(tests.keys() & costs.keys(), key=lambda name: (costs[name], name)):
