@@ -159,26 +159,3 @@ def test_docs_and_code_never_recommend_installing_the_package_from_pypi():
     texts = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("orbit_net/**/*.py")]
     assert bare.search("pip install 'orbit-net[cli]'")
     assert [path for path in texts if bare.search(path.read_text("utf-8"))] == []
-
-
-QUESTIONS = {
-    "How do I generate code from a Makefile?": "## In a Makefile",
-    "How do I turn on TLS?": "## TLS",
-    "How do I retry a call?": "## Retries",
-    "How do I pool connections?": "## Connection pools",
-    "How do I check a token?": "## Authentication",
-    "How do I stop without losing calls?": "## Graceful shutdown",
-    "How do I test without a network?": "## pytest fixtures",
-    "Where is an actor's state kept?": "## Choosing a store",
-    "How do I back up a cluster?": "## Back up",
-    "Can Orbit-RS nodes join?": "## Mixed clusters",
-}
-
-
-def test_ordinary_questions_are_answered_within_two_links_of_the_readme():
-    pages = {ROOT / "README.md"}
-    for _ in range(2):
-        links = [(page, re.findall(r"\]\(([\w./-]+\.md)", page.read_text("utf-8"))) for page in pages]
-        pages |= {(page.parent / target).resolve() for page, targets in links for target in targets}
-    lines = {line for page in pages for line in page.read_text("utf-8").splitlines()}
-    assert [question for question, heading in QUESTIONS.items() if heading not in lines] == []

@@ -171,7 +171,7 @@ async def test_transfer_leadership_makes_the_leader_step_down():
                 await leader.consensus.transfer_leadership(target.consensus.node_id)
             except ProposalDropped:
                 continue  # a machine that is overloaded may be too late once
-        await cluster.leader()
+        await until(target.consensus.is_leader)
 
 
 async def test_only_a_leader_that_fails_is_logged_as_lost_and_not_one_that_transfers(caplog):

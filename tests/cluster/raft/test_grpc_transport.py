@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._cluster.raft.peer import RaftPeer
+from orbit_net._cluster.raft.storage.encoding import encode_membership
 from orbit_net.client import Channel, ChannelSettings, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, NetworkError, RpcError
@@ -18,6 +19,7 @@ from orbit_net.proto.orbit.consensus import (
     AppendEntriesRequestProto,
     AppendEntriesResponseProto,
     LogEntryProto,
+    SnapshotChunkProto,
     VoteResponseProto,
 )
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase, RaftConsensusStub
@@ -25,15 +27,18 @@ from orbit_net.raft import (
     AppendEntriesRequest,
     Entry,
     GrpcRaftTransport,
+    Membership,
     RaftConfig,
     RaftConsensus,
     VoteRequest,
     start_raft_server,
 )
+from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import Server, ServerSettings
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionNode
 from support.etcd_server import free_ports
+from support.raftmembers import running
 from support.settle import until
 from support.timeouts import HANG
 
@@ -258,3 +263,13 @@ async def test_transaction_node_derives_server_settings_from_its_transport_or_po
         node = TransactionNode(NodeId("n1"), resolver, **options)
         assert node.server_settings == ServerSettings.matching(config)
         assert Server([node.service], settings=node.server_settings).settings.max_receive_message == 5
+
+
+async def test_snapshot_from_a_caller_without_the_secret_is_denied():
+    members = encode_membership(Membership.of([f"default:{node}" for node in "abc"]))
+    head = SnapshotChunkProto(term=99, leader_id="a", last_index=99, last_term=99, membership=members)
+    security = ClusterSecurity(secret=ClusterSecret("what the nodes know"))
+    async with running(security=security) as cluster, Channel(cluster["b"].address) as channel:
+        with pytest.raises(RpcError) as caught:
+            await RaftConsensusStub(channel).install_snapshot([head])
+    assert caught.value.status is Status.PERMISSION_DENIED

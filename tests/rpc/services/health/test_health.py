@@ -184,3 +184,20 @@ async def test_large_health_request_is_rejected_and_the_longest_name_is_not(comp
             with pytest.raises(RpcError, match="limit of 8192"):
                 await anext(aiter(stub.watch(large)))
             assert (await stub.check(request.HealthCheckRequest(service=longest))).status == ServingStatus.SERVING
+
+
+async def test_removing_a_service_wakes_its_watcher():
+    registry, seen = HealthRegistry(), []
+    registry.set("store", ServingStatus.SERVING)
+
+    async def watch():
+        async for status in registry.watch("store"):
+            seen.append(status)  # noqa: PERF401 - read while the loop runs
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(watch)
+        await anyio.wait_all_tasks_blocked()
+        registry.remove("store")
+        await anyio.wait_all_tasks_blocked()
+        tasks.cancel_scope.cancel()
+    assert seen == [ServingStatus.SERVING, ServingStatus.SERVICE_UNKNOWN]

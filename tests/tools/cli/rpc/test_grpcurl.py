@@ -17,6 +17,13 @@ pytestmark = [
 ]
 
 LIBRARY = "library.v1.Library"
+LOCAL_ERRORS = {
+    ("GetBook", '{"titel": "T"}'): "titel",
+    ("GetBook", '{"title": "T"'): "JSON",
+    ("GetBook", "{}{}"): "one request",
+    ("GetBok", "{}"): "GetBok",
+}
+"""The cause in each error that the command words itself. A server's status is printed as by grpcurl."""
 
 
 def beside(capsys, before, target, words, command=()):
@@ -72,4 +79,7 @@ def test_message_template_is_the_same_as_grpcurls(foreign, capsys):
 )
 def test_call_command_has_the_output_and_exit_status_of_grpcurl(method, data, options, foreign, capsys):
     ours, theirs = beside(capsys, ["-plaintext", *options, "-d", data], [foreign], [f"{LIBRARY}/{method}"], ["call"])
-    assert ours.partition("Details")[0] == theirs.partition("Details")[0] or "orbit-net:" in ours
+    if cause := LOCAL_ERRORS.get((method, data)):
+        assert cause in ours
+    else:
+        assert ours.partition("Details")[0] == theirs.partition("Details")[0]
