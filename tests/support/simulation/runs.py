@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import secrets
 import subprocess
 import sys
 import time
@@ -58,12 +59,18 @@ def run_seeds(simulate, count, summary, seed, runs, say):
     return True
 
 
+def seed_number(text):
+    """Parse ``--seed``."""
+    return secrets.randbits(32) if text == "fresh" else int(text)
+
+
 def command(run, description, unit, default, meaning, arguments=None):
     """Parse the arguments, call ``run`` and return the exit status. ``unit`` names the run-length option."""
     parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--seed", type=seed_number, default=1, help="the first seed, or 'fresh' for a random one")
     parser.add_argument(f"--{unit}", type=int, default=default, help=meaning)
     options = parser.parse_args(arguments)
+    print(f"first seed: {options.seed}", flush=True)  # before the run, which may hang
     return 0 if run(options.seed, getattr(options, unit), lambda text: print(text, flush=True)) else 1
 
 

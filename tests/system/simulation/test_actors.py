@@ -7,12 +7,17 @@ from functools import partial
 
 import pytest
 
+from orbit_net.errors import OrbitTimeout
+from orbit_net.messaging import ActorSettings
 from support.seeding import seed_randomness
 from support.simulation import InvariantViolation
 from support.simulation.actors.bugs import BUGS, LINEARIZABLE, STATIC
+from support.simulation.actors.cluster import Cluster
+from support.simulation.actors.convergence import ConvergenceCheck
 from support.simulation.actors.durable.bugs import DURABLE_BUGS, UNFENCED
 from support.simulation.actors.run import run, simulate
-from support.simulation.runs import assert_detected, assert_deterministic
+from support.simulation.actors.variant import Variant
+from support.simulation.runs import assert_detected, assert_deterministic, command
 
 pytestmark = pytest.mark.once
 
@@ -38,12 +43,72 @@ def test_actor_invariants_hold_under_simulated_faults(seed, static):
 
 
 @pytest.mark.slow
-def test_actor_simulation_is_deterministic_across_processes():
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        pytest.param("9, 8", id="etcd"),
+        pytest.param("31010, 20, static=True", id="static"),
+        pytest.param("9, 8, durable=True", id="durable", marks=pytest.mark.release),
+    ],
+)
+def test_actor_simulation_is_deterministic_across_processes(arguments):
     assert_deterministic(
         "from support.simulation.actors.run import simulate\n"
-        "cluster = simulate(9, 8)\n"
+        f"cluster = simulate({arguments})\n"
         "print(cluster.world.turns, cluster.world.story(400))"
     )
+
+
+@contextmanager
+def calm_cluster(**settings):
+    """Two hosts with slow clocks, and neither faults nor random calls."""
+    with Cluster(1, Variant(nodes=2, static=True, actors=ActorSettings(**settings))) as cluster:
+        cluster.clients.end()
+        cluster.troubles.end()
+        cluster.database.slow = 0.0
+        cluster.world.run(1.0)
+        cluster.calm = True
+        yield cluster
+
+
+def test_ledger_accepts_a_turn_that_starts_before_the_deadline_on_a_slow_clock():
+    with calm_cluster() as cluster:
+        ask = partial(cluster.clients.ask, cluster.members["a"], "write", key="busy", timeout=10.0)
+        ask(seconds=9.8)
+        queued = ask()
+        cluster.world.run(12.0)
+    assert queued.outcome == 2
+    assert queued.returned > queued.called + 10.2
+
+
+@pytest.mark.slow
+def test_shutdown_check_waits_until_the_remaining_node_has_room():
+    with calm_cluster(max_actors=8, idle=10.0) as cluster:
+        for number in range(16):
+            cluster.clients.ask(cluster.members["z"], "read", key=str(number), timeout=3.0)
+        cluster.world.run(3.0)
+        assert all(cluster.members[name].node.actors.full for name in "ab")
+        ConvergenceCheck(cluster).check_shutdown()
+    writes = [one for one in cluster.clients.operations.values() if one.kind == "write"]
+    assert max(one.returned - one.called for one in writes) < 0.5
+
+
+def test_ledger_recognises_the_error_of_a_call_that_was_not_executed():
+    """The clients go by the error's text, so a new wording would turn this check off."""
+    with calm_cluster(max_actors=1) as cluster:
+        ask = partial(cluster.clients.ask, cluster.members["z"], "read", timeout=1.0)
+        operations = [ask(key=key) for key in "123"]
+        cluster.world.run(3.0)
+    [refused] = [one for one in operations if isinstance(one.outcome, OrbitTimeout)]
+    assert cluster.ledger.denied == {refused.number}
+
+
+def test_fresh_seeds_differ_and_are_printed(capsys):
+    seeds = []
+    for _ in range(2):
+        command(lambda seed, *_: seeds.append(seed), "", "runs", 1, "", ["--seed", "fresh"])
+    assert seeds[0] != seeds[1]
+    assert capsys.readouterr().out.splitlines() == [f"first seed: {seed}" for seed in seeds]
 
 
 @contextmanager

@@ -259,7 +259,7 @@ class Line:
     _interrupted_at = inf
     _pause_until = -inf
     _sent_before_pause = 0
-    _backoffs: set[anyio.CancelScope] | None = None
+    _backoffs: dict[anyio.CancelScope, None] | None = None  # an ordered set, so that simulations repeat
     _backoffs_until = -inf
 
     def __init__(self, lines: dict[Hashable, Line] | None = None, key: Hashable = None) -> None:
@@ -351,14 +351,14 @@ class Line:
         if self.waiting and self.waiting[-1].send is not None:
             seconds = min(seconds, _BACKOFF_HOLD)
         until = now + seconds
-        backoffs = self._backoffs = self._backoffs or set()
+        backoffs = self._backoffs = self._backoffs or {}
         self._backoffs_until = max(self._backoffs_until, until)
         with anyio.CancelScope(deadline=until) as scope:
-            backoffs.add(scope)
+            backoffs[scope] = None
             try:
                 yield
             finally:
-                backoffs.discard(scope)
+                del backoffs[scope]
 
     def shorten_backoffs(self, now: float, limit: float) -> None:
         """End the current backoffs soon, and within ``limit`` seconds, because an invocation is ready to be sent."""

@@ -9,10 +9,13 @@ import anyio
 
 from orbit_net.errors import InvocationFailed, OrbitError, Overloaded
 from support.simulation.actors.account import BEYOND, ELSEWHERE, Account
+from support.simulation.actors.variant import DRIFT
 from support.simulation.violation import InvariantViolation
 
-__all__ = ["COMES_BACK", "Clients", "Operation"]
+__all__ = ["COMES_BACK", "WORKING_SET", "Clients", "Operation"]
 
+WORKING_SET = 4
+"""The number of actors that the clients call at one time."""
 _WINDOW = 30.0
 """Seconds after which they turn to new actors, so that no list gets long."""
 _PACES = (0.0, 0.0, 0.0, 0.05, 0.05, 0.3, 0.3, 0.8, 0.8, 3.0)
@@ -21,9 +24,9 @@ _SLACK = 0.5
 """Seconds by which an answer may be later than its client's time."""
 
 
-_UNTOUCHED = ("was not carried out", "was not sent in time")
+_UNTOUCHED = ("was not executed", "before the invocation was sent;")
 """Error texts of an invocation that definitely did not run."""
-_DOUBT = "may have been carried out"
+_DOUBT = "may have been executed"
 """Error text of an invocation with unknown outcome."""
 COMES_BACK = "is itself waiting for this call"
 """Error text of a call cycle."""
@@ -47,8 +50,8 @@ class Operation:
 
     @property
     def ends(self):
-        """The time at which the client stops waiting."""
-        return self.called + min(self.timeout, self.patience)
+        """The latest time at which the client stops waiting. Nodes measure a timeout on clocks that may be slow."""
+        return self.called + min(self.timeout, self.patience) / (1 - DRIFT)
 
 
 class Clients:
@@ -86,7 +89,7 @@ class Clients:
 
     def key(self):
         """Return the key of an actor in the current working set."""
-        return f"{int(self._world.now // _WINDOW)}.{self._random.randrange(4)}"
+        return f"{int(self._world.now // _WINDOW)}.{self._random.randrange(WORKING_SET)}"
 
     def ask(self, member, kind, *, key=None, timeout=None, seconds=0.0, patience=math.inf):
         """Start an operation and return its record."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from support.simulation.actors.clients import COMES_BACK
+from support.simulation.actors.clients import COMES_BACK, WORKING_SET
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["ConvergenceCheck"]
@@ -28,7 +28,7 @@ class ConvergenceCheck:
         self._check_all_respond("after the last fault")
         self._check_reactivations()
         self._check_cycles_rejected()
-        self._check_shutdown()
+        self.check_shutdown()
         self._check_restart()
         if self._cluster.etcd is not None:
             self._check_etcd_outage()
@@ -68,10 +68,21 @@ class ConvergenceCheck:
             if COMES_BACK not in str(one.outcome):
                 raise InvariantViolation(f"{one} should be refused")
 
-    def _check_shutdown(self):
+    def _wait_for_room(self, hosts):
+        """Let idle actors expire until all fit on ``hosts``. Invocations rightly wait while every node is full."""
+        settings = self._cluster.variant.actors
+        room = len(hosts) * settings.max_actors - 2 * WORKING_SET  # the clients may turn to their next set
+
+        def fits():
+            return sum(len(member.node.actors) for member in self._members) <= room
+
+        self._world.run(self._world.now + 2 * settings.idle + _SOON, when=fits)
+
+    def check_shutdown(self):
         """Check that a graceful shutdown moves actors without failing writes."""
         world, random = self._world, self._world.random
         leaving, *others = random.sample(self._members[:-1], len(self._members) - 1)
+        self._wait_for_room(others)
         others.append(self._members[-1])
         operations = []
         for number in range(40):

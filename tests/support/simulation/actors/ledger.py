@@ -29,7 +29,7 @@ class Ledger:
         self._alive = {}  # the host and incarnation of each activation, likewise
         self._running = {}
         self._begun = set()
-        self._denied = set()
+        self.denied = set()
         self._timely = {}  # whether a turn has ended before the next activation began
         self.kept = {}
         """The acknowledged writes, by actor."""
@@ -80,7 +80,7 @@ class Ledger:
         self.turns += 1
         if number in self._begun and not again:
             self._broken(f"the operation {number} runs twice")
-        if number in self._denied:
+        if number in self.denied:
             self._broken(f"operation {number} ran, but was reported as not executed")
         self._begun.add(number)
         operation = self._cluster.clients.operations.get(number)
@@ -112,7 +112,7 @@ class Ledger:
 
     def deny(self, number):
         """Record that an operation was reported as not executed."""
-        self._denied.add(number)
+        self.denied.add(number)
         if number in self._begun:
             self._broken(f"operation {number} ran, but was reported as not executed")
 
