@@ -89,7 +89,7 @@ BUGS = {
         Activation, "add", "if self.phase is _ALIVE:", "if self.phase is not Phase.LOST:", LINEARIZABLE, seed=16
     ),
     "what came for a closing actor is forgotten": Bug(
-        ActorServer, "_run_activation", "self._redeliver(turn.invocation, turn.reply_to)", "pass"
+        ActorServer, "_run_activation", "self._redeliver(turn.invocation, turn.reply_to)", "pass", seed=11
     ),
     # --- the static directory
     "a stand-in keeps the actors of a node that has returned": Bug(
