@@ -2,15 +2,16 @@
 
 A founder has no address in the log. It cannot simply get one, because a stored address overrules the transport's, and
 programs move a founder by changing their configuration. So each change of members carries the leader's addresses of the
-founders as hints, which a node uses only if it has no address. Earlier releases ignore them.
+founders as hints, which a node uses only if it has no address. Earlier releases drop them, and so does a program's
+own serialisation. Copies of one entry may thus differ in their hints, on which no decision of Raft depends.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from orbit_net._cluster.raft.core.membership import hinted, hints_of
 from orbit_net._cluster.raft.grpc_transport import address_tables
 from orbit_net._cluster.raft.storage.encoding import check_address
 from orbit_net.errors import ConfigurationError
@@ -23,10 +24,10 @@ if TYPE_CHECKING:
 def with_hints(target: Membership, current: Membership, transport: object) -> Membership:
     """Return ``target`` with a hint for each member without an address, from ``transport`` or else from ``current``."""
     _, addresses = address_tables(transport)
-    known = dict(current._hints)  # noqa: SLF001 - not public
+    known = dict(hints_of(current))
     known.update((name, address) for name, address in addresses.items() if _is_shareable(address))
     founders = target.members - dict(target.addresses).keys()
-    return replace(target, _hints=tuple((name, known[name]) for name in sorted(founders) if name in known))
+    return hinted(target, [(name, known[name]) for name in founders if name in known])
 
 
 def _is_shareable(address: str) -> bool:

@@ -10,6 +10,7 @@ import anyio
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.raft.core.membership import hints_of
 from orbit_net._cluster.raft.core.messages import Role
 
 if TYPE_CHECKING:
@@ -196,7 +197,7 @@ class StateChangePublisher:
         self._eligibility.update(core)
         if not driver.stopped:
             router.update_addresses(membership.addresses)
-            router.use_hints(membership._hints)  # noqa: SLF001 - not public
+            router.use_hints(hints_of(membership))
             is_voter = core.id in core.log.voters
             is_transfer = core._transfer.explains(core.term, core.vote)  # noqa: SLF001
             now = anyio.current_time()

@@ -3,12 +3,13 @@
 import pickle
 from base64 import b64decode
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import fields, replace
 
 import anyio
 import pytest
 
 from orbit_net import raft
+from orbit_net._cluster.raft.core.membership import hints_of
 from orbit_net._cluster.raft.storage.encoding import decode_membership, encode_membership
 from orbit_net.cli import main
 from orbit_net.errors import OutcomeUnknown
@@ -49,6 +50,30 @@ async def test_new_node_learns_and_stores_the_founders_address(commands, tmp_pat
         transport = raft.GrpcRaftTransport(B, {})
         await b.start(transport)
         assert transport.reaches(A)
+
+
+async def test_own_storage_can_rebuild_a_membership_from_its_fields():
+    def rebuilt(membership):
+        return raft.Membership(*[getattr(membership, field.name) for field in fields(membership) if field.init])
+
+    class OwnStorage(raft.MemoryStorage):
+        def persist(self, hard_state, snapshot, entries):
+            copies = [replace(each, membership=each.membership and rebuilt(each.membership)) for each in entries]
+            super().persist(hard_state, snapshot, copies)
+
+    async with served(A, [A], OwnStorage()) as (a, at_a), served(B, [], OwnStorage()) as (b, at_b):
+        await found(a, at_a)
+        transport = raft.GrpcRaftTransport(B, {})
+        await b.start(transport)
+        await a.add_node(B, at_b)
+        assert b.storage.load().entries[-1].membership == a.status().membership
+        assert transport.reaches(A)
+
+
+def test_hints_last_through_joint_consensus():
+    target = decode_membership(b'{"voters":["n:a","n:b","n:c"],"hints":{"n:a":"a.example:7401"}}')
+    joint = raft.Membership.of(["n:a"]).towards(target)
+    assert hints_of(joint.leave_joint()) == (("n:a", "a.example:7401"),)
 
 
 async def test_own_address_for_the_founder_is_kept():
@@ -98,4 +123,4 @@ def test_membership_that_0_8_0_pickled_still_works():
 def test_stored_membership_with_hints_opens_whole():
     stored = decode_membership(b'{"voters":["default:a"],"hints":{"default:a":"a.example:7401"}}')
     assert stored.voters == {str(A)}
-    assert decode_membership(encode_membership(stored))._hints == ((str(A), "a.example:7401"),)
+    assert hints_of(decode_membership(encode_membership(stored))) == ((str(A), "a.example:7401"),)

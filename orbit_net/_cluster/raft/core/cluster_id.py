@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.raft.core.membership import hinted, hints_of
+
 if TYPE_CHECKING:
     from collections.abc import Set
     from random import Random
@@ -48,7 +50,8 @@ class ClusterId:
 
     def sign(self, membership: Membership) -> Membership:
         """Return ``membership`` with the cluster ID set. The first leader generates the ID."""
-        return replace(membership, cluster=self.number or self._generate())
+        signed = replace(membership, cluster=self.number or self._generate())
+        return hinted(signed, hints_of(membership))
 
     def _generate(self) -> int:
         bits = self._random.getrandbits(63)

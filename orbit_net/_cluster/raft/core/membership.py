@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Self
 
 from orbit_net._base.public import set_module
@@ -12,9 +12,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 
+class _Hinted:
+    """The slot for a membership's address hints. It is not a field, because programs serialise the fields."""
+
+    __slots__ = ("_hints",)
+
+
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
-class Membership:
+class Membership(_Hinted):
     """An immutable cluster configuration, as stored in a log entry or snapshot.
 
     Args:
@@ -34,8 +40,6 @@ class Membership:
     cluster: int = field(default=0, repr=False, compare=False)
     members: frozenset[str] = field(init=False, repr=False, compare=False)
     """All voters, outgoing voters and learners."""
-    _hints: tuple[tuple[str, str], ...] = field(default=(), repr=False, compare=False, kw_only=True)
-    """Addresses for a node that has none of its own; see ``address_hints``."""
 
     def __post_init__(self) -> None:
         if self.learners & (self.voters | self.outgoing):
@@ -72,14 +76,14 @@ class Membership:
         one_more_than_even = self.voters < target.voters and len(self.voters) % 2 == 0
         if len(self.voters ^ target.voters) <= 1 and not one_more_than_even:
             return target
-        return Membership(
+        joint = Membership(
             target.voters,
             target.learners - self.voters,
             self.voters,
             target.learners & self.voters,
             target.addresses,
-            _hints=target._hints,
         )
+        return hinted(joint, hints_of(target))
 
     def with_learner(self, node: str, address: str) -> Membership:
         """Return a membership with one more learner."""
@@ -102,4 +106,17 @@ class Membership:
 
     def leave_joint(self) -> Membership:
         """Return the configuration that follows this joint one."""
-        return Membership(self.voters, self.learners | self.next_learners, addresses=self.addresses, _hints=self._hints)
+        final = Membership(self.voters, self.learners | self.next_learners, addresses=self.addresses)
+        return hinted(final, hints_of(self))
+
+
+def hints_of(membership: Membership) -> tuple[tuple[str, str], ...]:
+    """Return the addresses for a node that has none of its own; see ``address_hints``. A plain copy has none."""
+    return getattr(membership, "_hints", ())
+
+
+def hinted(membership: Membership, hints: Iterable[tuple[str, str]]) -> Membership:
+    """Return a copy of ``membership`` with these address hints."""
+    copy = replace(membership)
+    object.__setattr__(copy, "_hints", tuple(sorted(hints)))
+    return copy

@@ -10,7 +10,7 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.feature_settings import MAX_RAFT_MEMBERS
 from orbit_net._cluster.model.frozen import builder
-from orbit_net._cluster.raft.core.membership import Membership
+from orbit_net._cluster.raft.core.membership import Membership, hinted, hints_of
 from orbit_net._cluster.raft.core.messages import Entry
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeId
@@ -40,7 +40,7 @@ def encode_membership(membership: Membership | None) -> bytes:
         "next_learners": sorted(membership.next_learners),
         "addresses": dict(membership.addresses),
         "cluster": membership.cluster,
-        "hints": dict(membership._hints),  # noqa: SLF001 - not public
+        "hints": dict(hints_of(membership)),
     }
     return json.dumps({name: value for name, value in fields.items() if value}).encode()
 
@@ -71,13 +71,12 @@ def _membership(fields: dict[str, Any]) -> Membership:
         _names(fields.get("next_learners", [])),
         tuple(sorted(addresses.items())),
         cluster,
-        _hints=tuple(sorted(hints.items())),
     )
     if not membership.voters:
         raise ValueError("the membership has no voter")
     if len(membership.members | addresses.keys() | hints.keys()) > MAX_RAFT_MEMBERS:
         raise ValueError(f"there are more than {MAX_RAFT_MEMBERS} members")
-    return membership
+    return hinted(membership, hints.items())
 
 
 def _names(names: Any) -> frozenset[str]:
