@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import closing
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -80,6 +81,40 @@ async def test_log_with_application_code_is_written_in_a_worker_thread(tmp_path,
         monkeypatch.setattr(DiskLog if kind == "patched class" else log, "write", lambda *args: write(args[-1]))
     await write_and_close(journal)
     assert [thread.name == WRITER for thread in disk.threads] == [False, False]
+
+
+async def test_log_that_delegates_to_a_disk_log_needs_no_checkpoints(tmp_path):
+    inner = DiskLog(tmp_path)
+    log = SimpleNamespace(blocking=True, load=inner.load, write=inner.write, close=inner.close)
+    await write_and_close(await opened(log))
+    assert stored(tmp_path) == (FIRST, SECOND)
+
+
+async def test_checkpoint_that_is_reported_as_due_only_once_is_taken(tmp_path):
+    class Periodic(DiskLog):
+        is_due = is_taken = False
+
+        @property
+        def checkpoint_due(self):
+            was_due, self.is_due = self.is_due, False
+            return was_due
+
+        def checkpoint(self):
+            super().checkpoint()
+            self.is_taken = True
+
+    log = Periodic(tmp_path)
+    journal = await opened(log)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(journal.run)
+        tasks.start_soon(journal.shorten)
+        await anyio.wait_all_tasks_blocked()
+        log.is_due = True
+        await journal.written(Effects(records=(FIRST,)))
+        await until(lambda: log.is_taken)
+        tasks.cancel_scope.cancel()
+    await journal.close()
+    assert stored(tmp_path) == (FIRST,)
 
 
 async def test_log_is_written_although_its_thread_cannot_start(tmp_path, monkeypatch):

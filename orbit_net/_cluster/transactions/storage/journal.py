@@ -182,9 +182,7 @@ class Journal(Generic[Record]):
                     self._fail(raised)
                     return
                 self._busy = False
-                # Only shorten() asks a user's log, which may not expect the question during a checkpoint.
-                if not is_built_in_write(self._log.write) or self._log.checkpoint_due:
-                    self._grown.set()
+                self._grown.set()
                 for _, follow in batch:
                     follow()
 
