@@ -58,7 +58,11 @@ class Lookup:
 
     async def resolve_node(self, node_id: NodeId) -> str:
         """Return the target of a node. Raises :class:`OrbitError`."""
-        return await self._ask(self._directory.resolve_node, node_id, str)
+        try:
+            query = self._directory.resolve_node
+        except AttributeError as error:
+            raise ClusterError(f"cannot find {node_id}: the resolver has no method resolve_node()") from error
+        return await self._ask(query, node_id, str)
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
         """Return the node that owns an actor. Raises :class:`OrbitError`."""
