@@ -3,12 +3,10 @@
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
 from orbit_net.errors import TransactionAborted
 from orbit_net.model import NodeId
 from orbit_net.transactions import Commit, GrpcTransactionMessageSender, Prepare, TransactionCoordinator
 from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, Resolver, run_transaction, running
-from support.mutation import Bug
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -40,25 +38,19 @@ async def slow_ledger(world, warm_up):
 async def test_no_vote_counts_while_another_node_is_slow(warm_up, others):
     async with running("app", "b", "c", "own") as world:
         ledger, app = await slow_ledger(world, warm_up), world.nodes["app"]
-        with anyio.fail_after(app.coordinator.config.resend_initial + 0.1):
-            with pytest.raises(TransactionAborted, match="not enough"):
-                await run_transaction(app, {LEDGER: 1, CHECKING: -500, **others})
+        with anyio.fail_after(2.1), pytest.raises(TransactionAborted, match="not enough"):
+            await run_transaction(app, {LEDGER: 1, CHECKING: -500, **others}, timeout=2)
         assert world.in_doubt() == 0
         await anyio.sleep(SLOW)
         assert (ledger.prepared, ledger.balance, app.coordinator.under_way) == ({}, 100, 0)
 
 
-@pytest.mark.parametrize("is_mutant", [False, True])
-async def test_early_abort_is_not_sent_to_a_node_that_still_prepares(is_mutant, monkeypatch, caplog):
-    if is_mutant:
-        Bug(Dispatcher, "hold_aborts", "self._held.add(transaction_id)", "pass").inject(monkeypatch)
-    caplog.set_level("INFO", "orbit_net.transactions")
-    async with running("app", "b", "own") as world:
-        await slow_ledger(world, 0)
-        with pytest.raises(TransactionAborted):
+async def test_slow_participant_is_released_before_the_caller_learns_of_a_no_vote(warm_up):
+    async with running("app", "b", "c", "own") as world:
+        ledger = await slow_ledger(world, warm_up)
+        with pytest.raises(TransactionAborted, match="not enough"):
             await run_transaction(world.nodes["app"], {LEDGER: 1, CHECKING: -500})
-        await anyio.sleep(SLOW * 0.75)
-        assert ("broadcast Abort" in caplog.text) == is_mutant
+        assert ledger.prepared == {}
 
 
 async def test_timeout_names_only_the_participant_that_has_not_voted(warm_up):
@@ -103,3 +95,12 @@ async def test_own_broadcast_message_sees_every_message(way, monkeypatch):
                 async with coordinator.transaction() as transaction:
                     await transaction.add_operation(LEDGER, "add", 1)
     assert seen == [Prepare, Commit] * 5
+
+
+async def test_coordinator_opens_if_its_subclass_has_a_method_named_refused_commits():
+    class Subclass(TransactionCoordinator):
+        def refused_commits(self):
+            return []
+
+    async with GrpcTransactionMessageSender(APP, Resolver()) as sender, Subclass(APP, sender) as coordinator:
+        assert coordinator.serving

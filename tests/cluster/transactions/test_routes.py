@@ -119,9 +119,9 @@ async def test_next_transaction_follows_a_changed_owner(batches):
 
 async def test_no_vote_counts_beside_a_slow_node(batches):
     async with bank(batches) as (world, app):
-        world.registry.add(LEDGER, Ledger(lambda method: anyio.sleep(20)))
+        world.registry.add(LEDGER, Ledger(lambda method: anyio.sleep(20 if method == "prepare" else 0)))
         with anyio.fail_after(1), pytest.raises(TransactionAborted, match="not enough"):
-            await run_transaction(app, {LEDGER: 1, CHECKING: -500})
+            await run_transaction(app, {LEDGER: 1, CHECKING: -500}, timeout=0.5)
 
 
 async def test_setting_does_not_bypass_a_programs_broadcast_message(monkeypatch):

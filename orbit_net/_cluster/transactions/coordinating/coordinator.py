@@ -48,7 +48,6 @@ from orbit_net._cluster.transactions.storage.disk import DiskVoteLog
 from orbit_net._cluster.transactions.storage.journal import check_log
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
-from orbit_net._cluster.transactions.transport import BroadcastResult
 from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
@@ -70,7 +69,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.core.records import DecisionRecord
     from orbit_net._cluster.transactions.core.transaction import Transaction
     from orbit_net._cluster.transactions.storage.log import DecisionLog
-    from orbit_net._cluster.transactions.transport import TransactionMessageSender
+    from orbit_net._cluster.transactions.transport import BroadcastResult, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
 _log = logging.getLogger("orbit_net.transactions")
@@ -291,8 +290,6 @@ class _DispatchedCore(CoordinatorCore):
                 effects = self.not_prepared(transaction.id, target, delivery.error, result)
             if transaction.phase is not Phase.PREPARING:
                 break  # only the response that decides has effects
-        if transaction.phase is Phase.ABORTING:
-            self.dispatcher.hold_aborts(transaction.id)
         return effects
 
     def not_prepared(
@@ -387,7 +384,7 @@ class TransactionCoordinator(Openable):
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
-        if refused := self.refused_commits:
+        if refused := self._core._refused:  # noqa: SLF001 - not public
             _log.warning(
                 "%s keeps %d commits that participants refused. %s", self.node_id, len(refused), _REFUSED_REMEDY
             )
@@ -727,11 +724,6 @@ class TransactionCoordinator(Openable):
         emit_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)
 
     def _send(self, outgoing: Outgoing) -> None:
-        if isinstance(outgoing.message, Abort):
-            outgoing = self._dispatcher.without_held(outgoing)
-            if not outgoing.targets:
-                self._on_delivered(outgoing, BroadcastResult({}))
-                return
         self._dispatcher.send(outgoing, partial(self._on_delivered, outgoing))
 
     def _on_delivered(self, outgoing: Outgoing, result: BroadcastResult) -> None:
@@ -742,10 +734,6 @@ class TransactionCoordinator(Openable):
             # Unreachable participants are retried in the background.
             waiter.finished.set()
         now = current_backend().clock()
-        if isinstance(outgoing.message, Prepare) and self._dispatcher.release_aborts(identity):
-            aborting = self._core.transactions.get(identity)
-            if aborting is not None:
-                self._driver.do(Effects(now=(aborting.outgoing(),)))
         has_timed_out = False
         for target, delivery in result.deliveries.items():
             if isinstance(delivery.reply, (Vote, Acknowledge)):

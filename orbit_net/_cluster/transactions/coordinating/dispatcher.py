@@ -1,15 +1,13 @@
 """Sends a two-phase commit coordinator's messages, and explains their failures.
 
 A broadcast has one result, when its last node has responded. So an Abort normally follows every vote, and the next
-transaction on the same actors finds them unlocked. But one slow node must not hide the others' votes: whenever a
-Prepare is due for a resend or times out, the coordinator counts the responses so far. If those abort the transaction,
-the slow node's Abort is held until its Prepare has ended. Up to 0.8.0, a node would run ``abort`` beside ``prepare``.
+transaction on the same actors finds them unlocked. But one slow node must not hide the others' votes: when a
+transaction times out, the coordinator first counts the responses so far, so that a no vote is reported as the reason.
 """
 
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -68,7 +66,6 @@ class Dispatcher:
         self._batch_messages = config.batch_messages
         self._failing = LogRateLimiter(OUTAGE)
         self._extended: BoundedDict[TransactionId, float] = BoundedDict(_MAX_IN_FLIGHT)
-        self._held: set[TransactionId] = set()
 
     def send(self, outgoing: Outgoing, take: Callable[[BroadcastResult], None]) -> None:
         """Send the message to the targets that have no copy in flight, and call ``take`` with the result."""
@@ -104,25 +101,6 @@ class Dispatcher:
             return BroadcastResult({})
         responses = internals.responses.get(transaction_id.id, {})
         return BroadcastResult({target: each for target, each in responses.items() if each is not None})
-
-    def hold_aborts(self, transaction_id: TransactionId) -> None:
-        """Hold a transaction's Abort for the targets that have not responded to its Prepare in flight."""
-        self._held.add(transaction_id)
-
-    def without_held(self, abort: Outgoing) -> Outgoing:
-        """Return an Abort without the targets for which it is held."""
-        identity = abort.message.transaction_id
-        if identity not in self._held:
-            return abort
-        responded = self.partial_result(identity).deliveries
-        return replace(abort, targets=tuple(target for target in abort.targets if target in responded))
-
-    def release_aborts(self, transaction_id: TransactionId) -> bool:
-        """Stop holding a transaction's Abort, and return whether it was held."""
-        if not self._held or transaction_id not in self._held:
-            return False
-        self._held.remove(transaction_id)
-        return True
 
     async def send_finally(self, messages: Sequence[Outgoing]) -> None:
         """Send each message once, without the driver. Takes a limited time, even if the caller is cancelled."""

@@ -370,8 +370,7 @@ class CoordinatorCore:
         early: CoordinatorEffects = Effects()
         while (due := self.due()) is not None and due <= now:
             _, _, transaction = heapq.heappop(self._timers)
-            was_preparing = transaction.phase is Phase.PREPARING
-            if was_preparing:
+            if transaction.phase is Phase.PREPARING and transaction.deadline <= now:
                 early = early.then(self._count_early_votes(transaction, now))
                 if transaction.phase not in _UNDECIDED:
                     continue

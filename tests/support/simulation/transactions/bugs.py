@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
 from orbit_net._cluster.transactions.coordinating.coordinator import OutcomeWaiter, _DispatchedCore
-from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
@@ -177,7 +176,6 @@ BUGS = {
     "an abort by an early vote is not executed": Bug(
         _DispatchedCore, "_count_early_votes", "return effects", "return Effects()"
     ),
-    "an Abort is held for ever": Bug(Dispatcher, "release_aborts", "self._held.remove(transaction_id)", "pass", seed=3),
     "a message is in flight for ever": Bug(CoreDriver, "_ask", "self._in_flight.difference_update(keys)", "pass"),
     "a coordinator speaks of what is not durable": Bug(
         TransactionCoordinator, "get_transaction_state", "await self._driver.sync()", "pass", seed=4
