@@ -165,7 +165,7 @@ BUGS = {
         "_commit",
         'self._abort_if_undecided(transaction_id, "the transaction timed out")',
         "return waiter",
-        seed=93,
+        seed=593,
     ),
     "an answer is lost on its way to the core": Bug(
         TransactionCoordinator,
