@@ -13,6 +13,7 @@ from uuid import uuid4
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.added_property import added_property
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
@@ -439,7 +440,7 @@ class TransactionCoordinator(Openable):
         """The unfinished transactions, oldest first. They are live objects and must not be modified."""
         return tuple(self._core.transactions.values())
 
-    @property
+    @added_property
     def refused_commits(self) -> list[TransactionId]:
         """The IDs of the transactions that were decided to commit, but which a participant refused, oldest first.
 

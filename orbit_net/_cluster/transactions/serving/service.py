@@ -15,6 +15,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net import __version__
+from orbit_net._base.added_property import added_property
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.gather import drain
 from orbit_net._base.aio.user_errors import reraise_for_caller
@@ -198,7 +199,7 @@ class TransactionService(TransactionServiceBase):
         """
         return self._branch_recovery.scanning(prepared)
 
-    @property
+    @added_property
     def in_doubt_transactions(self) -> list[TransactionId]:
         """The IDs of the transactions that this service's participants may have prepared, and have not finished."""
         if isinstance(self.participants, DurableParticipants):
