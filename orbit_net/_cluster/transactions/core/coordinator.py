@@ -370,7 +370,8 @@ class CoordinatorCore:
         early: CoordinatorEffects = Effects()
         while (due := self.due()) is not None and due <= now:
             _, _, transaction = heapq.heappop(self._timers)
-            if transaction.phase is Phase.PREPARING and transaction.deadline <= now:
+            lacks_votes = transaction.phase is Phase.PREPARING and transaction.deadline <= now
+            if lacks_votes:
                 early = early.then(self._count_early_votes(transaction, now))
                 if transaction.phase not in _UNDECIDED:
                     continue
