@@ -17,6 +17,9 @@ class _Hinted:
 
     __slots__ = ("_hints",)
 
+    if TYPE_CHECKING:  # serialisers also read the annotations
+        _hints: tuple[tuple[str, str], ...]
+
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
