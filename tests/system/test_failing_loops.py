@@ -297,6 +297,7 @@ async def transaction_node(way):
             add_operation=[ended.id, operation],
             begin_transaction=[],
             commit_transaction=[ended.id],
+            forget=[ended.id],
             get_transaction_state=[ended.id],
             read=[ended.id, ANN],
             receive=[orbit.Acknowledge(ended.id, ANN, True), B],
