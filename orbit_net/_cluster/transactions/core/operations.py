@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _MAX_COMPARED: Final = 1_000_000
 """Characters of states that one transaction notes for an actor: about 10 ms. Later operations are not checked."""
 _CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
-"""What JSON makes of a key that is not a string. A state without such text needs no search."""
+"""The JSON form of a key that is not a string. A state without such text needs no search."""
 
 
 def converted_key(state: Any, text: str) -> str | None:

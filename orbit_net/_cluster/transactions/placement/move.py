@@ -10,7 +10,7 @@ the next begins, and is atomic on each folder:
 5. Remove the marks.
 
 So every state is always in some folder, and a log that opens has either all of its old states or all of its new ones.
-No plan is stored: a repetition plans anew from the folders, where equal copies in marked logs count as one. The marks
+No plan is stored: a second run plans again from the folders, where equal copies in marked logs count as one. The marks
 name all logs, so that a repetition cannot omit one that has the only copy of a state.
 """
 
