@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, cast
 
 import anyio
+from anyio.lowlevel import checkpoint
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
@@ -262,11 +263,8 @@ class RaftConsensus(Openable):
         config = self.config.in_ticks()
         if self._has_only_calls:
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
-        load = partial(recover, config=config, random=self._random)
         storage = adapted(self.storage)
-        core, data = await run_to_completion(load, str(self.node_id), self._first, storage, self._state_machine)
-        if data is not None:
-            await restore_at_start(self._state_machine, data)
+        core = await self._recover(storage, config)
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
         if self.config.forward:
@@ -288,6 +286,19 @@ class RaftConsensus(Openable):
             self._tasks.start_soon(self.events.run, self._driver.stop)
             self._tasks.start_soon(self.events.watch)
         self._on_turn()
+
+    async def _recover(self, storage: Storage, config: CoreConfig) -> RaftCore:
+        machine = self._state_machine
+        load = partial(recover, str(self.node_id), self._first, storage, machine, config=config, random=self._random)
+        if type(storage) is MemoryStorage:  # a subclass may block
+            # Virtual time would pass during the wait for a thread, and a test's other nodes would hold elections.
+            await checkpoint()
+            core, data = load()
+        else:
+            core, data = await run_to_completion(load)
+        if data is not None:
+            await restore_at_start(machine, data)
+        return core
 
     def _warn_of_default_storage(self) -> None:
         _log.warning(

@@ -7,7 +7,8 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
-from orbit_net.raft import AppendEntriesRequest, CoreConfig, RaftConfig, UserCommand, VoteRequest
+from orbit_net.raft import AppendEntriesRequest, CoreConfig, MemoryStorage, RaftConfig, UserCommand, VoteRequest
+from support.keyspace_cluster import keyspace_cluster
 from support.raft_in_memory import A, B, C, MessageTransport, eventually, memory_cluster
 from support.timeouts import HANG
 
@@ -102,3 +103,13 @@ async def test_resting_nodes_send_the_same_messages_at_the_same_times_as_ticking
     monkeypatch.setattr("orbit_net._cluster.raft.driver.ticks_until_due", lambda core: 1)
     assert resting == await timeline(seed)
     assert len(resting) > 100
+
+
+@virtual
+async def test_no_virtual_time_passes_while_a_node_with_memory_storage_starts(monkeypatch):
+    load = MemoryStorage.load
+    monkeypatch.setattr(MemoryStorage, "load", lambda self: time.sleep(0.01) or load(self))  # a busy host
+    before = anyio.current_time()
+    async with keyspace_cluster("abc") as cluster:
+        assert anyio.current_time() == before
+        assert cluster["a"].consensus.get_current_term() == 1
