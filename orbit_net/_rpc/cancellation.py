@@ -119,13 +119,10 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from functools import cache
-from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-import anyio
-
 from orbit_net._base.aio.backend import asyncio_module
-from orbit_net._base.aio.user_errors import cancelled_once
+from orbit_net._base.aio.user_errors import cancelled_once, is_scope_cancelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -225,11 +222,11 @@ class Cancellation:
         if self._delivered:
             return awaited
         self._inner.shield = False
-        if not _sees_cancelled_scope():  # the handler is in a shield of its own
+        if not is_scope_cancelled():  # the handler is in a shield of its own
             return awaited
         # Hide ``outer``. A scope that still shows as cancelled belongs to the handler, and anyio delivers that first.
         self._inner.shield = True
-        if _sees_cancelled_scope():
+        if is_scope_cancelled():
             self._inner.shield = False
             return awaited
         self._delivered = True
@@ -278,8 +275,3 @@ def _observed(scope_class: Any) -> Any:
 def names_scope(error: BaseException, scope: CancelScope) -> bool:
     """Return whether anyio has raised this CancelledError for ``scope``. Only its text shows that."""
     return f"{id(scope):x}" in str(error)
-
-
-def _sees_cancelled_scope() -> bool:
-    """Return whether the current task is in a cancelled scope that no shield hides."""
-    return anyio.current_effective_deadline() == -inf
