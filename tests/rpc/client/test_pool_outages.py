@@ -227,9 +227,36 @@ async def test_calls_keep_failing_fast_while_all_handlers_hang(timeout):
         assert len(site.service.starts) <= 5 + 10
 
 
-async def test_calls_wait_again_once_a_slow_probe_has_succeeded():
+@pytest.mark.parametrize("seconds", [b"1", b"4"])
+async def test_restarted_server_with_slow_handlers_gets_every_call(seconds):
+    async with pooled() as site:
+        await restart(site)
+        async with anyio.create_task_group() as tasks:
+            for _ in range(20):
+                tasks.start_soon(together, 1, site.stub.unary, seconds)
+                await anyio.sleep(0.1)
+        assert len(site.service.starts) == 20
+
+
+async def test_calls_fail_fast_after_probes_that_failed_slowly(monkeypatch):
+    async def unary(self, request):
+        await anyio.sleep(3)
+        current_call().abort(Status.UNAVAILABLE)
+
+    monkeypatch.setattr(Sleeper, "unary", unary)
     async with pooled() as site, anyio.create_task_group() as tasks:
         await restart(site)
+        await together(3, site.stub.unary, b"")
+        await anyio.sleep(ISOLATION + 1)
+        tasks.start_soon(together, 3, site.stub.unary, b"")
+        await anyio.sleep(1)
+        assert (await together(5, site.stub.unary, b""))[1] == [0] * 5
+
+
+async def test_calls_wait_again_once_a_slow_probe_has_succeeded():
+    async with pooled() as site, anyio.create_task_group() as tasks:
+        await together(5, site.stub.unary, b"inf", timeout=0.5)
+        await anyio.sleep(ISOLATION + 1)
         tasks.start_soon(together, 3, site.stub.unary, b"1")
         await anyio.sleep(1.1)
         assert (await together(10, site.stub.unary, b"1"))[1] == []

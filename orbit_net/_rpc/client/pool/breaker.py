@@ -45,8 +45,8 @@ class BreakerPolicy:
     An open circuit rejects calls for the time ``isolation``. The pool then tries to connect in the background, and
     reopens the circuit if that fails. Otherwise the circuit is half-open: one call at a time is allowed, and each
     success doubles that limit. Further calls wait, within their timeouts, and one of them starts every 0.25 s even
-    without a success. Once three have started, new calls are rejected until the first success. A streaming call is a
-    success as soon as the server responds, however it ends.
+    without a success. If a call that hung has opened the circuit, new calls are rejected from the third of those until
+    the first success. A streaming call is a success as soon as the server responds, however it ends.
 
     Args:
         failures: Consecutive UNAVAILABLE or DEADLINE_EXCEEDED results that open the circuit. A timeout of a
@@ -97,6 +97,7 @@ class CircuitBreaker:
         "_deadline",
         "_failures",
         "_generation",
+        "_has_hung",
         "_last_probe",
         "_on_move",
         "_openings",
@@ -122,6 +123,7 @@ class CircuitBreaker:
         self._last_probe = 0.0
         self._unanswered = 0  # the probes that have started since the last success
         self._unanswered_since = 0.0
+        self._has_hung = False  # whether a timeout or a slow probe has opened the circuit
 
     def refuses(self, now: float) -> bool:
         """Return whether the circuit rejects calls now. Does not consume a probe."""
@@ -163,10 +165,10 @@ class CircuitBreaker:
     def is_stalled(self, now: float) -> bool:
         """Return whether the peer's handlers seem to hang.
 
-        Before the first success, a few unanswered probes show that. Otherwise it takes as many as open a circuit, for
-        as long as an isolation.
+        If they hung when the circuit opened, a few unanswered probes before the first success show that. Otherwise they
+        may only be slow, and it takes as many as open a circuit, for as long as an isolation.
         """
-        if self._allowance == 1 and self._unanswered >= _FIRST_PROBES:
+        if self._has_hung and self._allowance == 1 and self._unanswered >= _FIRST_PROBES:
             return True
         return self._unanswered >= self._policy.failures and now >= self._unanswered_since + self._policy.isolation
 
@@ -195,7 +197,7 @@ class CircuitBreaker:
                 self._openings = 0
                 self._enter(BreakerState.CLOSED)
 
-    def failed(self, ticket: int, now: float) -> None:
+    def failed(self, ticket: int, now: float, *, is_timeout: bool = False) -> None:
         """Record that the endpoint did not respond. Any resulting isolation starts at ``now``."""
         if ticket != self._generation:
             return
@@ -203,6 +205,7 @@ class CircuitBreaker:
         if self.state is BreakerState.HALF_OPEN or self._failures >= self._policy.failures:
             self._deadline = now + self._policy.length(self._openings)
             self._openings += 1
+            self._has_hung = is_timeout or self._unanswered >= _FIRST_PROBES
             self._enter(BreakerState.OPEN)
 
     def abandoned(self, ticket: int) -> None:

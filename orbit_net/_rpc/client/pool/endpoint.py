@@ -177,13 +177,13 @@ class Endpoint:
         for probe, attempt in list(self.probes.items()):
             probe.check_response(attempt.stream)
 
-    def failed(self, ticket: int, now: float, cause: str) -> None:
+    def failed(self, ticket: int, now: float, cause: str, *, is_timeout: bool = False) -> None:
         """Record a probe or call that got no response. If the circuit opens, schedule the background probe."""
         assert self.breaker is not None
         if self.context.is_closed():  # the pool itself has ended the call
             return
         self._cause = cause
-        self.breaker.failed(ticket, now)
+        self.breaker.failed(ticket, now, is_timeout=is_timeout)
         self._prober.schedule()
 
     def reached(self, ticket: int) -> None:

@@ -208,7 +208,8 @@ class PooledCall:
         elif status not in _UNANSWERED or (is_timeout and self._is_only_actor_slow):
             breaker.succeeded(ticket)
         else:
-            self._endpoint.failed(ticket, now, str(self.last_error or f"a call ended with {status.name}"))
+            cause = str(self.last_error or f"a call ended with {status.name}")
+            self._endpoint.failed(ticket, now, cause, is_timeout=is_timeout)
 
     def check_response(self, stream: AttemptStream | None) -> None:
         """Count a streaming call as a success for the circuit breaker if the server has responded. Idempotent.
