@@ -180,6 +180,23 @@ async def test_work_that_outlives_a_cancelled_prepare_is_aborted():
         assert (table.held, service.in_doubt_transactions) == (set(), [])
 
 
+@pytest.mark.parametrize("delay", [0, 20])
+async def test_repeated_abort_spares_the_next_transaction_of_a_single_connection(delay):
+    table, later = Table(delay=delay), TransactionId.new(APP)
+    table.abort = mock.AsyncMock(side_effect=lambda *arguments: table.held.clear())  # as connection.rollback()
+    async with serving(table, None) as service:
+        table.prepare = lambda *arguments: anyio.sleep_forever()
+        with anyio.move_on_after(1):
+            await send(service, Prepare(ID, ()))
+        del table.prepare
+        await send(service, Abort(ID))
+        await send(service, Prepare(later, (), 300))
+        await anyio.sleep(200)
+        await send(service, Commit(later))
+        await anyio.sleep(20)
+        assert (table.commits, table.abort.call_count) == (1, 1)
+
+
 @pytest.mark.parametrize(
     ("earlier", "vote"), [([Abort(ID)], VoteKind.NO), ([Prepare(ID, ()), Commit(ID)], VoteKind.YES)]
 )
@@ -257,6 +274,36 @@ async def test_manual_abort_of_one_participant_does_not_abort_another(later_time
             await anyio.sleep(10)
             await broadcast([LEDGER], Commit(identity))
     assert table.commits == 1
+
+
+async def test_manual_abort_after_a_restart_does_not_abort_another_participant():
+    table, identity = Table(), TransactionId.new(APP)
+    async with running("app") as world, world.pool() as pool:
+        world.registry.add(LEDGER, table)
+        world.registry.add(SLOW, Table())
+        async with GrpcTransactionMessageSender(OWN, world.resolver, pool=pool) as sender, listening(world, sender):
+            await world.nodes["app"].sender.broadcast_message([LEDGER, SLOW], Prepare(identity, (), 1))
+            await world.restart("app")
+            await world.nodes["app"].sender.broadcast_message([SLOW], Abort(identity))
+            await anyio.sleep(30)
+            await world.nodes["app"].sender.broadcast_message([LEDGER], Commit(identity))
+    assert table.commits == 1
+
+
+@pytest.mark.parametrize("decision", [Commit, Abort])
+@pytest.mark.parametrize(
+    ("is_prepared", "error", "retryable"), [(False, KeyError, False), (False, OSError, True), (True, KeyError, True)]
+)
+async def test_failed_lookup_of_an_unknown_transaction_is_not_retryable(decision, is_prepared, error, retryable):
+    table, prepare = Table(), prepare_of({LEDGER: 1})
+    async with running("app", "own") as world:
+        world.registry.add(LEDGER, table)
+        sender = world.nodes["app"].sender
+        if is_prepared:
+            await sender.send_message(LEDGER, prepare)
+        table.errors = [error()]
+        result = await sender.broadcast_message([LEDGER], decision(prepare.transaction_id))
+        assert result.failed[LEDGER].retryable is retryable
 
 
 async def test_refused_prepare_is_not_in_doubt(caplog):

@@ -179,7 +179,7 @@ class GrpcTransactionMessageSender(Openable):
             self._tasks,
             node_of=self._node_of,
             query=self._query_beside_pool,
-            broadcast_batched=partial(self._broadcast, may_batch=True),
+            broadcast_batched=partial(self._broadcast_by_route, may_batch=True),
             broadcasts=_BROADCASTS,
         )
         self._unreached = KeyedLogRateLimiter()
@@ -316,9 +316,9 @@ class GrpcTransactionMessageSender(Openable):
             node: The node of all the actors, if known.
             timeout: Limit over the lookups and all attempts, in seconds or as a timedelta.
         """
-        return await self._broadcast(targets, message, node, timeout, may_batch=False)
+        return await self._broadcast_by_route(targets, message, node, timeout, may_batch=False)
 
-    async def _broadcast(
+    async def _broadcast_by_route(
         self,
         targets: Iterable[AddressableReference],
         message: TransactionMessage,

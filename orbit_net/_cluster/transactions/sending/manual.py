@@ -40,7 +40,7 @@ _RETAINED_ACTORS: Final = 16_384
 
 UNDECIDED: Final = TransactionState(StateKind.PREPARING, "the program that sent the Prepare has not decided yet")
 NOT_COORDINATED: Final = TransactionState(StateKind.UNKNOWN, "the node's coordinator has not run this transaction")
-PARTLY_ABORTED: Final = TransactionState(StateKind.ABORTING, "the program has sent Abort to only some of the actors")
+PARTLY_ABORTED: Final = TransactionState(StateKind.ABORTING, "the program has sent Abort, possibly to only some actors")
 """Built-in participants abort on it. A program's own do not, because it may still send them Commit."""
 _COMMITTING: Final = TransactionState(StateKind.COMMITTING)
 _OVERDUE: Final = TransactionState(
@@ -60,6 +60,8 @@ class _Record:
     """The names of the prepared actors to which no Commit has been sent, or None if they are not known."""
     unaborted: set[tuple[str, str]] | None = None
     """The names of the prepared actors to which no Abort has been sent, or None before the first Abort."""
+    knows_targets: bool = True
+    """False if the Prepare was sent before a restart, or by another sender."""
 
 
 class ManualTransactions:
@@ -83,7 +85,7 @@ class ManualTransactions:
         identity = message.transaction_id
         record = self._records.get(identity)
         if record is None:
-            record = _Record(uncommitted=set() if isinstance(message, Prepare) else None)
+            record = _Record(uncommitted=set()) if isinstance(message, Prepare) else _Record(knows_targets=False)
         self._records[identity] = record
         if isinstance(message, Prepare):
             if record.uncommitted is not None:
@@ -124,7 +126,7 @@ class ManualTransactions:
             return None
         if record.state is _COMMITTING and record.uncommitted != set():
             return _PARTLY_COMMITTED if now > record.deadline else UNDECIDED
-        if record.state.kind is StateKind.ABORTING and record.unaborted:
+        if record.state.kind is StateKind.ABORTING and (record.unaborted or not record.knows_targets):
             return PARTLY_ABORTED
         return _OVERDUE if record.state is UNDECIDED and now > record.deadline else record.state
 

@@ -214,6 +214,10 @@ class Branches:
         """Return whether a branch is unfinished, and none of its methods is running."""
         return not branch.preparing and not branch.deciding and self.unfinished.get(branch.key) is branch
 
+    def has_branch(self, name: Name, identity: TransactionId) -> bool:
+        """Return whether a participant's part of a transaction is unfinished."""
+        return (self._text_of(identity), name) in self.unfinished
+
     def in_doubt(self) -> list[Branch]:
         """Return the branches that may be prepared."""
         return [branch for branch in self.unfinished.values() if branch.may_be_prepared]
@@ -226,6 +230,21 @@ class Branches:
             if is_due and self.is_waiting(branch):
                 found.append(branch)
         return sorted(found, key=attrgetter("due"))
+
+    def skip_repeat(self, branch: Branch) -> bool:
+        """Skip one repeat of a successful abort if another transaction is open. Return whether it was skipped.
+
+        A participant with one connection may roll back whatever is open, regardless of the ID.
+        """
+        if branch.may_be_prepared:
+            return False
+        if not any(other.preparing or other.may_be_prepared for other in reversed(self.unfinished.values())):
+            return False
+        if branch.repeats:
+            branch.repeats -= 1
+        else:
+            self.end(branch)
+        return True
 
     def postpone(self, branch: Branch, now: float) -> None:
         """Record an attempt, and schedule the next one."""

@@ -71,6 +71,8 @@ _PER_ROUND: Final = 100
 """Transactions of one coordinator per tick, which limits the queries to one that has lost its log."""
 _MAX_ROUNDS: Final = 64
 """Coordinators that are queried at once. An unauthenticated peer can name any number."""
+_UNKNOWN_ID_ERRORS: Final = (LookupError, ValueError, AttributeError, TypeError, AssertionError)
+"""What code raises, on every attempt, for a transaction that it does not hold: ``pending.pop(id)``, for example."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -160,6 +162,12 @@ class Recovery:
         finally:
             if branch is not None:
                 self._branches.end_decision(branch, anyio.current_time, is_final=is_final)
+
+    def is_retryable(self, name: Name, decision: Decision, error: BaseException) -> bool:
+        """Return whether a decision that has failed with ``error`` is worth sending again."""
+        if isinstance(error, TransactionRefused):
+            return False
+        return not isinstance(error, _UNKNOWN_ID_ERRORS) or self._branches.has_branch(name, decision.transaction_id)
 
     # --- the operator ----------------------------------------------------------------------------
 
@@ -378,6 +386,8 @@ class Recovery:
         key = branch.id, branch.name
         if branch.deciding or key in self._executing:
             return  # the branch becomes due again
+        if self._branches.skip_repeat(branch):
+            return
         try:
             self._executing[key] = anyio.Event()
             try:

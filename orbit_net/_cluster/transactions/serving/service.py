@@ -384,7 +384,8 @@ class TransactionService(TransactionServiceBase):
                 self._interrupted[hash(name)] = began  # it stays only if the exception propagates
                 results[name] = TransactionMessageResponse(
                     error_message=self._error_text(raised, reference_of(*name), message),
-                    retryable=isinstance(message, _DECISIONS) and not isinstance(raised, TransactionRefused),
+                    retryable=isinstance(message, _DECISIONS)
+                    and self._branch_recovery.is_retryable(name, message, raised),
                 )
             results[name].processing_time_ms = int((self._clock() - began) * 1_000)
             if self._interrupted:
