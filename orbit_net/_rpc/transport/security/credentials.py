@@ -34,8 +34,8 @@ from orbit_net._rpc.transport.security.x509 import (
     alternative_names,
     contains_der,
     contains_unread_crl,
-    excludes_servers,
     issuer_expiry,
+    lacks_purpose,
     layout_hint,
     validity_of,
 )
@@ -247,7 +247,7 @@ class Credentials:
         self._valid_until: datetime | None = None
         """The expiry of our own certificates, if they were valid when they were loaded."""
         self._has_wrong_purpose = False
-        """Whether a server's loaded certificate is not for servers. Its clients may not check that."""
+        """Whether the loaded certificate is not for this side of a connection. Peers may not check that."""
         self._variants: dict[object, tuple[ssl.SSLContext, ssl.SSLContext]] = {}
         self._new_lock()
         reset_in_child(self, Credentials._new_lock)
@@ -399,7 +399,7 @@ class Credentials:
         key = file_of(config.private_key or config.certificate)
         if key is not None:
             warn_of_readers(key, "the private key", _log, self._seen[key])
-        has_wrong_purpose = self._server and self._check_purpose()
+        has_wrong_purpose = self._check_purpose()
         self._check_validity()
         self._has_wrong_purpose = has_wrong_purpose
         return context
@@ -408,18 +408,22 @@ class Credentials:
         return [self._current.certificate]
 
     def _check_purpose(self) -> bool:
-        """Return whether a certificate is not for servers.
+        """Return whether a certificate is not for this side of a connection.
 
-        Raises :class:`ConfigurationError` if it would replace one that clients accept.
+        A server raises :class:`ConfigurationError` if it would replace one that peers accept. A client only warns of
+        that, because its servers may ask for no certificate.
         """
-        for certificate in self._certificates():
-            if certificate is not None and excludes_servers(_narrow(_read(certificate, "certificate", None))):
-                fault = "lacks the extended key usage serverAuth"
-                is_valid = self._valid_until is not None and datetime.now(UTC) <= self._valid_until
-                if is_valid and not self._has_wrong_purpose:
-                    raise ConfigurationError(f"the certificate {_name(certificate)} {fault}")
+        is_valid = self._valid_until is not None and datetime.now(UTC) <= self._valid_until
+        replaces_usable = is_valid and not self._has_wrong_purpose
+        for certificate in filter(None, self._certificates()):
+            if not lacks_purpose(_narrow(_read(certificate, "certificate", None)), server=self._server):
+                continue
+            fault = f"lacks the extended key usage {'serverAuth' if self._server else 'clientAuth for mutual TLS'}"
+            if self._server and replaces_usable:
+                raise ConfigurationError(f"the certificate {_name(certificate)} {fault}")
+            if self._server or replaces_usable:
                 _log.warning("peers will reject the certificate %s: it %s", _name(certificate), fault)
-                return True
+            return True
         return False
 
     def _check_validity(self) -> None:

@@ -22,8 +22,15 @@ _ALTERNATIVE_NAMES: Final = b"\x55\x1d\x11"
 """The object identifier 2.5.29.17."""
 _EXTENDED_KEY_USAGE: Final = b"\x55\x1d\x25"
 """The object identifier 2.5.29.37."""
-_SERVER_PURPOSES: Final = (b"\x2b\x06\x01\x05\x05\x07\x03\x01", b"\x55\x1d\x25\x00")
-"""The object identifiers of serverAuth, and of anyExtendedKeyUsage, which some clients accept."""
+_SERVER_PURPOSES: Final = (
+    b"\x2b\x06\x01\x05\x05\x07\x03\x01",  # serverAuth
+    b"\x55\x1d\x25\x00",  # anyExtendedKeyUsage
+    b"\x2b\x06\x01\x04\x01\x82\x37\x0a\x03\x03",  # msSGC
+    b"\x60\x86\x48\x01\x86\xf8\x42\x04\x01",  # nsSGC
+)
+"""The object identifiers of the extended key usages with which some client accepts a server."""
+_CLIENT_PURPOSES: Final = (b"\x2b\x06\x01\x05\x05\x07\x03\x02",)
+"""The object identifier of clientAuth."""
 _KINDS_OF_NAME: Final = {0x82: "DNS", 0x86: "URI"}
 _CRL_START: Final = b"-----BEGIN X509 CRL-----"
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
@@ -75,13 +82,13 @@ def alternative_names(chain: bytes) -> list[tuple[str, str]]:
     return [(_KINDS_OF_NAME[name.tag], name.content.decode("latin-1")) for name in known]
 
 
-def excludes_servers(chain: bytes) -> bool:
+def lacks_purpose(chain: bytes, *, server: bool) -> bool:
     """Return whether the first certificate in PEM is readable, and limited to other purposes (RFC 5280 §4.2.1.12)."""
     try:
         purposes = {purpose.content for purpose in _extension(chain, _EXTENDED_KEY_USAGE)}
     except ValueError:
         return False
-    return bool(purposes) and purposes.isdisjoint(_SERVER_PURPOSES)
+    return bool(purposes) and purposes.isdisjoint(_SERVER_PURPOSES if server else _CLIENT_PURPOSES)
 
 
 def _extension(chain: bytes, wanted: bytes) -> list[_Element]:

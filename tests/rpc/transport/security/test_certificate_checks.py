@@ -58,7 +58,7 @@ async def test_reload_keeps_a_servers_certificate_instead_of_one_for_clients(sit
         assert caplog.text.count("serverAuth") == 1
         with pytest.raises(ConfigurationError, match="serverAuth"):
             server.tls.reload()
-        for purposes in (["serverAuth"], []):
+        for purposes in (["serverAuth"], ["msSGC"], ["nsSGC"], []):
             site.stranger.issue(purposes=purposes).write(site.directory, "server")
             server.tls.reload()
             await call(target, site.for_client(ca=site.stranger.pem))
@@ -73,6 +73,16 @@ async def test_certificate_for_clients_warns_only_on_a_server_which_still_starts
     async with serving(site.for_server()) as (server, _):
         server.tls.reload()
     assert caplog.text.count("serverAuth") == 2
+
+
+async def test_client_warns_once_when_its_renewed_certificate_is_only_for_servers(site, caplog):
+    config = site.for_client(**site.authority.issue().write(site.directory, "renewed"))
+    async with serving(site.for_server()) as (_, target), Channel(target, tls=config) as channel:
+        site.authority.issue(purposes=["serverAuth"]).write(site.directory, "renewed")
+        for _ in range(2):
+            channel.tls.reload()
+        await call(target, config)
+    assert caplog.text.count("clientAuth") == 1
 
 
 async def test_server_with_an_expired_certificate_warns_and_still_reloads(site, caplog):
