@@ -38,6 +38,8 @@ def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
     for key in keys:
         if not isinstance(key, str):
             _log.warning("by_tags() ignores the key %r: use the name of the actor type, as a string", key)
+        elif not hasattr(required[key], "items"):
+            _log.warning("by_tags() cannot place the actor type %r: give its tags as a mapping of names to values", key)
 
     def allows(reference: AddressableReference, info: NodeInfo) -> bool:
         return info.capabilities.has_tags(required.get(reference.addressable_type, {}))

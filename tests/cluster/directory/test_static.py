@@ -159,6 +159,11 @@ def test_by_tags_warns_of_a_class_as_key_and_still_places_its_actors(caplog):
     assert directory.cached_owner(KEYS[0]) is not None
 
 
+def test_by_tags_warns_of_a_list_of_tags(caplog):
+    by_tags({"Account": ["fast"]})
+    assert "'Account': give its tags as a mapping" in caplog.text
+
+
 def test_by_tags_warns_only_of_the_types_that_no_node_hosts(caplog):
     reports = NodeInfo(NodeId("reports"), "127.0.0.1", 1, NodeCapabilities(("Report",)))
     placement = by_tags({"Report": {"disk": "fast"}, "Acount": {"zone": "b"}})
