@@ -232,4 +232,4 @@ async def test_put_prints_the_values_at_risk_before_it_writes(run):
         # The write is refused, so the values cannot have been printed after it.
         await run(node, "state put", "Customer/a", json.dumps({"state": partial}), "--if-version", "0", status=74)
     for path, value in {"home.floor": 2, "former": [rome], "entry.lease": "1"}.items():
-        assert f"state.{path} is now {json.dumps(value)}" in run.errors
+        assert f"state.{path} was {json.dumps(value)}" in run.errors

@@ -229,7 +229,7 @@ def _repair(target: str, connection: ConnectionOptions, request: RepairStateRequ
             before = None if request.put is None else await _stored_state(stub, request.id)
             if before is not None and request.put is not None:
                 print_lines(
-                    f"orbit-net: warning: fields that the document lacks get their defaults; {path} is now {_json(old)}"
+                    f"orbit-net: warning: fields that the document lacks get their defaults; {path} was {_json(old)}"
                     for path, old in values_at_risk(before, read_json(request.put.json))
                 )
             response = await stub.repair_state(request)
