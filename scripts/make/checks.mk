@@ -138,7 +138,7 @@ python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the ol
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
 	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick --any-cost $(SAMPLE_$*)); \
 	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py)
-SAMPLE_3.12 := --sample=2
+SAMPLE_3.12 := --sample=4
 SAMPLE_3.13 := --sample=4
 SAMPLE_3.14 := --sample=4
 SAMPLE_3.14t := --sample=5
