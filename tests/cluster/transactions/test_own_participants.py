@@ -170,7 +170,7 @@ async def test_abort_that_overtakes_prepare_is_repeated_after_it_without_a_sende
 async def test_work_that_outlives_a_cancelled_prepare_is_aborted():
     table = Table()
     table.prepare = lambda *arguments: anyio.sleep_forever()
-    async with serving(table, None) as service:
+    async with serving(table, Sender()) as service, service.recovering(table.prepared):
         with anyio.move_on_after(1):
             await send(service, Prepare(ID, ()))
         await send(service, Abort(ID))
@@ -180,21 +180,15 @@ async def test_work_that_outlives_a_cancelled_prepare_is_aborted():
         assert (table.held, service.in_doubt_transactions) == (set(), [])
 
 
-@pytest.mark.parametrize("delay", [0, 20])
-async def test_repeated_abort_spares_the_next_transaction_of_a_single_connection(delay):
-    table, later = Table(delay=delay), TransactionId.new(APP)
-    table.abort = mock.AsyncMock(side_effect=lambda *arguments: table.held.clear())  # as connection.rollback()
+async def test_successful_abort_after_a_cancelled_prepare_is_not_repeated():
+    table = Table()
+    table.prepare, table.abort = lambda *arguments: anyio.sleep_forever(), mock.AsyncMock()
     async with serving(table, None) as service:
-        table.prepare = lambda *arguments: anyio.sleep_forever()
         with anyio.move_on_after(1):
             await send(service, Prepare(ID, ()))
-        del table.prepare
         await send(service, Abort(ID))
-        await send(service, Prepare(later, (), 300))
         await anyio.sleep(200)
-        await send(service, Commit(later))
-        await anyio.sleep(20)
-        assert (table.commits, table.abort.call_count) == (1, 1)
+        assert table.abort.call_count == 1
 
 
 @pytest.mark.parametrize(
@@ -223,6 +217,16 @@ class SlowTable(Table):
         self._connect()
         await anyio.sleep(3)
         self.held.discard(transaction_id)
+
+
+async def test_abort_during_which_prepare_ends_is_repeated_before_its_reply():
+    table = SlowTable(delay=2)
+    table.abort = mock.AsyncMock(wraps=table.abort)
+    async with serving(table, None) as service, anyio.create_task_group() as tasks:
+        tasks.start_soon(send, service, Prepare(ID, ()))
+        await anyio.sleep(1)
+        await send(service, Abort(ID))
+        assert table.abort.call_count == 2
 
 
 async def test_resent_commit_does_not_run_beside_the_retry_of_the_service():
@@ -290,20 +294,15 @@ async def test_manual_abort_after_a_restart_does_not_abort_another_participant()
     assert table.commits == 1
 
 
-@pytest.mark.parametrize("decision", [Commit, Abort])
-@pytest.mark.parametrize(
-    ("is_prepared", "error", "retryable"), [(False, KeyError, False), (False, OSError, True), (True, KeyError, True)]
-)
-async def test_failed_lookup_of_an_unknown_transaction_is_not_retryable(decision, is_prepared, error, retryable):
+@pytest.mark.parametrize("outcome", [TransactionVote.no("sold out"), ValueError()], ids=["no", "error"])
+async def test_failed_abort_without_a_yes_vote_is_not_retryable(outcome):
     table, prepare = Table(), prepare_of({LEDGER: 1})
+    table.prepare, table.errors = mock.AsyncMock(side_effect=[outcome]), [KeyError()]
     async with running("app", "own") as world:
         world.registry.add(LEDGER, table)
-        sender = world.nodes["app"].sender
-        if is_prepared:
-            await sender.send_message(LEDGER, prepare)
-        table.errors = [error()]
-        result = await sender.broadcast_message([LEDGER], decision(prepare.transaction_id))
-        assert result.failed[LEDGER].retryable is retryable
+        broadcast = world.nodes["app"].sender.broadcast_message
+        await broadcast([LEDGER], prepare)
+        assert not (await broadcast([LEDGER], Abort(prepare.transaction_id))).failed[LEDGER].retryable
 
 
 async def test_refused_prepare_is_not_in_doubt(caplog):

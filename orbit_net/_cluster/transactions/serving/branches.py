@@ -45,8 +45,6 @@ _FIRST_DELAY: Final = 1.0
 """Seconds for a decision to arrive after the Prepare's timeout, and between the first two attempts. It then doubles."""
 _MAX_DELAY: Final = 10.0
 """Maximum seconds between attempts. It is short because a branch holds row locks."""
-_REPEATED_ABORTS: Final = 15
-"""Further aborts, over two minutes, after a cancelled ``prepare``: it may have left a thread that still runs."""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,7 +59,7 @@ class Branch:
     preparing: int = 0
     deciding: int = 0
     decision: Decision | None = None
-    repeats: int = 0
+    has_voted: bool = False
     may_be_prepared: bool = False
     was_scanned: bool = False
     is_disconnected: Callable[[], bool] | None = None
@@ -148,13 +146,11 @@ class Branches:
         if not branch.preparing:  # a query in flight holds the old object, so its response is ignored
             self.unfinished[key] = replace(branch, deciding=0, was_scanned=False)
 
-    def end_prepare(self, branch: Branch, *, voted_no: bool = False, cancelled: bool = False) -> Decision | None:
+    def end_prepare(self, branch: Branch, *, voted_no: bool = False) -> Decision | None:
         """Record the end of ``prepare``. Return a decision that has overtaken it, which must be executed again."""
         branch.preparing -= 1
         if not voted_no:
             branch.may_be_prepared = True
-        if cancelled:
-            branch.repeats = _REPEATED_ABORTS
         if branch.preparing:
             return None
         if not branch.may_be_prepared:
@@ -183,14 +179,10 @@ class Branches:
     def end_decision(self, branch: Branch, clock: Callable[[], float], *, is_final: bool) -> None:
         """Record the end of ``commit`` or ``abort``. Unless it is final, it is repeated when the branch is due."""
         branch.deciding -= 1
-        if not is_final:
-            branch.due = clock() + branch.delay
-        elif branch.repeats and isinstance(branch.decision, Abort):
-            branch.repeats -= 1
-            branch.may_be_prepared = False
-            branch.due = clock() + branch.delay
-        else:
+        if is_final:
             self.end(branch)
+        else:
+            branch.due = clock() + branch.delay
 
     def refused(self, name: Name, decision: Decision) -> None:
         """Record that a participant can never execute a decision."""
@@ -214,9 +206,10 @@ class Branches:
         """Return whether a branch is unfinished, and none of its methods is running."""
         return not branch.preparing and not branch.deciding and self.unfinished.get(branch.key) is branch
 
-    def has_branch(self, name: Name, identity: TransactionId) -> bool:
-        """Return whether a participant's part of a transaction is unfinished."""
-        return (self._text_of(identity), name) in self.unfinished
+    def has_voted(self, name: Name, identity: TransactionId) -> bool:
+        """Return whether a participant has voted on a transaction, and still needs its decision."""
+        branch = self.unfinished.get((self._text_of(identity), name))
+        return branch is not None and branch.has_voted
 
     def in_doubt(self) -> list[Branch]:
         """Return the branches that may be prepared."""
@@ -230,21 +223,6 @@ class Branches:
             if is_due and self.is_waiting(branch):
                 found.append(branch)
         return sorted(found, key=attrgetter("due"))
-
-    def skip_repeat(self, branch: Branch) -> bool:
-        """Skip one repeat of a successful abort if another transaction is open. Return whether it was skipped.
-
-        A participant with one connection may roll back whatever is open, regardless of the ID.
-        """
-        if branch.may_be_prepared:
-            return False
-        if not any(other.preparing or other.may_be_prepared for other in reversed(self.unfinished.values())):
-            return False
-        if branch.repeats:
-            branch.repeats -= 1
-        else:
-            self.end(branch)
-        return True
 
     def postpone(self, branch: Branch, now: float) -> None:
         """Record an attempt, and schedule the next one."""

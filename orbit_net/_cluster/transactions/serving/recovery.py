@@ -71,8 +71,6 @@ _PER_ROUND: Final = 100
 """Transactions of one coordinator per tick, which limits the queries to one that has lost its log."""
 _MAX_ROUNDS: Final = 64
 """Coordinators that are queried at once. An unauthenticated peer can name any number."""
-_UNKNOWN_ID_ERRORS: Final = (LookupError, ValueError, AttributeError, TypeError, AssertionError)
-"""What code raises, on every attempt, for a transaction that it does not hold: ``pending.pop(id)``, for example."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -120,10 +118,11 @@ class Recovery:
                 raise
         except BaseException as error:
             voted_no = isinstance(error, TransactionRefused)
-            decision = self._branches.end_prepare(branch, voted_no=voted_no, cancelled=not isinstance(error, Exception))
+            decision = self._branches.end_prepare(branch, voted_no=voted_no)
             if decision is not None and not isinstance(error, GeneratorExit):
                 await self._execute_shielded(branch, decision)
             raise
+        branch.has_voted = True
         voted_no = isinstance(vote, TransactionVote) and vote.kind is VoteKind.NO
         decision = self._branches.end_prepare(branch, voted_no=voted_no)
         if decision is not None:
@@ -162,12 +161,19 @@ class Recovery:
         finally:
             if branch is not None:
                 self._branches.end_decision(branch, anyio.current_time, is_final=is_final)
+        if overtakes_prepare and branch and branch.decision and self._branches.is_waiting(branch):
+            await self._execute_shielded(branch, branch.decision)  # prepare has ended meanwhile
 
     def is_retryable(self, name: Name, decision: Decision, error: BaseException) -> bool:
-        """Return whether a decision that has failed with ``error`` is worth sending again."""
+        """Return whether a decision that has failed with ``error`` is worth sending again.
+
+        An ``abort`` with nothing to undo may fail on every attempt, as SQLite's ROLLBACK does.
+        """
         if isinstance(error, TransactionRefused):
             return False
-        return not isinstance(error, _UNKNOWN_ID_ERRORS) or self._branches.has_branch(name, decision.transaction_id)
+        if isinstance(decision, Commit) or self._is_scanning:
+            return True
+        return self._branches.has_voted(name, decision.transaction_id)
 
     # --- the operator ----------------------------------------------------------------------------
 
@@ -386,8 +392,6 @@ class Recovery:
         key = branch.id, branch.name
         if branch.deciding or key in self._executing:
             return  # the branch becomes due again
-        if self._branches.skip_repeat(branch):
-            return
         try:
             self._executing[key] = anyio.Event()
             try:
