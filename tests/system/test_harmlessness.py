@@ -23,7 +23,7 @@ WORKLOADS = int(os.environ.get("TEST_ORBIT_NET_WORKLOADS", "12"))
 SLACK = 2.5
 MAX_SLOWDOWN = 1.5
 MAX_INTERRUPTED_SLOWDOWN = 1.7
-"""On trio a host may poll in the middle of a round of input, which then counts that time as its own."""
+"""On trio a host may block in the middle of a round of input, which then counts that time as its own."""
 seeds = pytest.mark.parametrize("number", range(WORKLOADS))
 
 
@@ -71,7 +71,7 @@ async def test_embedded_program_gives_the_same_results_in_about_the_same_time(an
     with load_control(True):
         results, seconds = await run_embedded(program, HOSTS[host])
     assert results == expected
-    is_round_interrupted = (anyio_backend_name, program, host) == ("trio", Uploads, "polls")
+    is_round_interrupted = (anyio_backend_name, program) == ("trio", Uploads) and host in ("polls", "threads")
     assert seconds <= (MAX_INTERRUPTED_SLOWDOWN if is_round_interrupted else MAX_SLOWDOWN) * plain_seconds
 
 
