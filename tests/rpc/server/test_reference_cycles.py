@@ -158,6 +158,7 @@ async def end_by(how, stub, kind, service):
     await until(lambda: not service.held)
 
 
+@pytest.mark.usefixtures("virtual_time")  # on a host that stalls, a varying number of ended calls stays reachable
 @pytest.mark.parametrize("how", ["fail", "status", "cancelled", "timeout"])
 @pytest.mark.parametrize("kind", ["unary", "count", "sum", "chat"])
 async def test_ended_calls_free_their_objects_without_the_cyclic_collector(kind, how):
