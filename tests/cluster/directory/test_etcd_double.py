@@ -126,6 +126,8 @@ class Interview:
             await stream.send_message(WatchRequest(create_request=WatchCreateRequest(key=b"l3", range_end=b"l5")))
             self.answers += [told(await stream.recv_message()), told(await stream.recv_message())]
         assert anyio.current_time() - began > 1.9
+        # etcd's revision can lag behind the event that it has just sent. A linearizable read waits for it.
+        await self.ask(self.keys.range, RangeRequest(key=b"l3"))
         async with self.leases.lease_keep_alive() as stream:
             await stream.send_message(LeaseKeepAliveRequest(id=7))
             self.answers.append(told(await stream.recv_message()))
