@@ -41,7 +41,10 @@ _RETAINED_ACTORS: Final = 16_384
 UNDECIDED: Final = TransactionState(StateKind.PREPARING, "the program that sent the Prepare has not decided yet")
 NOT_COORDINATED: Final = TransactionState(StateKind.UNKNOWN, "the node's coordinator has not run this transaction")
 PARTLY_ABORTED: Final = TransactionState(StateKind.ABORTING, "the program has sent Abort, possibly to only some actors")
-"""Built-in participants abort on it. A program's own do not, because it may still send them Commit."""
+"""Built-in participants abort on it. A program's own do not, because it may still send them Commit.
+
+Peers recognise it by its text, so changing a released text would make them abort.
+"""
 _COMMITTING: Final = TransactionState(StateKind.COMMITTING)
 _OVERDUE: Final = TransactionState(
     StateKind.UNKNOWN, "the program that sent the Prepare has sent no Commit or Abort within its timeout"
