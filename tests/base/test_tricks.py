@@ -13,6 +13,7 @@ from packaging.version import Version
 
 import orbit_net
 from support import tricks
+from support.layout import WRITTEN, tree_of
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
 
@@ -48,8 +49,7 @@ PROVIDED = {"_typeshed", "grpc", "js", "orbit_net", "pyodide", "pytest", "typing
 def modules():
     """Return the syntax nodes of each module that is not generated, by its path in the package."""
     root = Path(orbit_net.__file__).parent
-    paths = {path.relative_to(root).as_posix(): path for path in root.rglob("*.py")}
-    return {name: nodes_of(path.read_text("utf-8")) for name, path in paths.items() if not name.startswith("proto/")}
+    return {path.relative_to(root).as_posix(): list(ast.walk(tree_of(path))) for path in WRITTEN}
 
 
 def nodes_of(source):

@@ -28,7 +28,7 @@ WRITTEN = [path for path in MODULES if not is_generated(path)]
 @cache
 def tree_of(path):
     """Return the syntax tree of a module."""
-    return ast.parse(path.read_text())
+    return ast.parse(path.read_text("utf-8"))
 
 
 def imports_of(path):
