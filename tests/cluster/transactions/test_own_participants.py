@@ -294,6 +294,26 @@ async def test_manual_abort_after_a_restart_does_not_abort_another_participant()
     assert table.commits == 1
 
 
+async def test_partial_abort_is_recognised_by_the_text_that_0_9_0_sends():
+    table, identity = Table(), TransactionId.new(APP)
+    sender = Sender(TransactionState(StateKind.ABORTING, "the program has sent Abort, possibly to only some actors"))
+    async with serving(table, sender) as service:
+        await send(service, Prepare(identity, (), 1))
+        await anyio.sleep(10)
+        assert sender.sent
+        await send(service, Commit(identity))
+    assert table.commits == 1
+
+
+async def test_failed_abort_of_an_earlier_process_is_retryable_during_recovery():
+    table = Table(ID)
+    table.abort = mock.AsyncMock(side_effect=ConnectionError())
+    request = TransactionMessageRequest(str(APP), "own", "ledger", TransactionMessageConverter.to_proto(Abort(ID)))
+    async with serving(table, Sender()) as service, service.recovering(table.prepared):
+        response = await service.send_transaction_message(request)
+    assert (response.success, response.retryable) == (False, True)
+
+
 @pytest.mark.parametrize("outcome", [TransactionVote.no("sold out"), ValueError()], ids=["no", "error"])
 async def test_failed_abort_without_a_yes_vote_is_not_retryable(outcome):
     table, prepare = Table(), prepare_of({LEDGER: 1})
