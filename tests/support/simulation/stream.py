@@ -44,6 +44,11 @@ class VirtualStream(ByteStream):
         """Whether the process that it belongs to still runs."""
         return self.host.up and self.host.lives == self._life
 
+    @property
+    def is_half_open(self):
+        """Whether its process still takes it for open, although the peer's process has ended."""
+        return self.alive and not self.peer.alive and not self._closed and not self._broken
+
     # --- what a process does with it -------------------------------------------------------------
 
     async def send(self, item):

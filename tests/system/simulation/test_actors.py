@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from orbit_net.errors import OrbitTimeout
+from orbit_net.errors import ConnectionLost, OrbitTimeout
 from orbit_net.messaging import ActorSettings
 from support.seeding import seed_randomness
 from support.simulation import InvariantViolation
@@ -91,6 +91,23 @@ def test_shutdown_check_waits_until_the_remaining_node_has_room():
         ConvergenceCheck(cluster).check_shutdown()
     writes = [one for one in cluster.clients.operations.values() if one.kind == "write"]
     assert max(one.returned - one.called for one in writes) < 0.5
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_idle_link_to_a_host_that_lost_power_fails_a_write_until_its_keepalive(waits):
+    with calm_cluster() as cluster:
+        ask = partial(cluster.clients.ask, cluster.members["z"], "write", key="idle", timeout=3.0)
+        ask()
+        cluster.world.run(2.0)
+        [owner] = [member.host for member in cluster.members.values() if member.node.actors.active]
+        owner.crash()
+        cluster.troubles.revive(owner)
+        cluster.world.run(5.0)
+        if waits:
+            cluster.wait_for_keepalives()
+        write = ask()
+        cluster.world.run(cluster.world.now + 1.0)
+    assert type(write.outcome) is (int if waits else ConnectionLost)
 
 
 def test_ledger_recognises_the_error_of_a_call_that_was_not_executed():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from orbit_net.client import TransportConfig
 from support.simulation.actors.clients import Clients
 from support.simulation.actors.convergence import ConvergenceCheck
 from support.simulation.actors.database import Database
@@ -9,8 +10,9 @@ from support.simulation.actors.etcd import Etcd
 from support.simulation.actors.faults import ActorFaults
 from support.simulation.actors.ledger import Ledger
 from support.simulation.actors.member import Member
-from support.simulation.actors.variant import Variant
+from support.simulation.actors.variant import DRIFT, Variant
 from support.simulation.clock import Clock
+from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
 __all__ = ["Cluster"]
@@ -18,6 +20,8 @@ __all__ = ["Cluster"]
 
 _REST = 15.0
 """Seconds beside a lease after which all is well: what was stuck in a connection is sent again in ten at the latest."""
+_SILENCE = (TransportConfig().keep_alive_interval + TransportConfig().keep_alive_timeout) / (1 - DRIFT)
+"""Seconds in which a node must notice a silent peer. The simulated network has no TCP keepalive, which is faster."""
 
 
 class Cluster:
@@ -82,8 +86,18 @@ class Cluster:
             for host in down:
                 self.troubles.revive(host)
             world.run(world.now + _REST)
+        self.wait_for_keepalives()
         self.calm = True
         self._check()
+
+    def wait_for_keepalives(self):
+        """Wait until no connection from before a power loss is open. A call on one rightly gets ``ConnectionLost``."""
+        world = self.world
+        deadline = world.now + _SILENCE
+        while half_open := [stream for stream in world.network.streams if stream.is_half_open]:
+            if world.now > deadline:
+                raise InvariantViolation(f"after {_SILENCE:.0f} s, no keepalive has closed {half_open}")
+            world.run(world.now + 1.0)
 
     def _check(self):
         ConvergenceCheck(self).check()
