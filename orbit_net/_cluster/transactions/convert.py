@@ -34,6 +34,8 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionVote,
     Vote,
     VoteKind,
+    abort_of_all,
+    is_abort_of_all,
     new_operation,
 )
 from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of, reference_of
@@ -194,12 +196,18 @@ class TransactionStateConverter:
     @staticmethod
     def to_proto(state: TransactionState) -> TransactionStateProto:
         """Encode a transaction state."""
-        return TransactionStateProto(state_type=TransactionStateProtoStateType(int(state.kind)), details=state.details)
+        return TransactionStateProto(
+            state_type=TransactionStateProtoStateType(int(state.kind)),
+            details=state.details,
+            abort_sent_to_all=is_abort_of_all(state),
+        )
 
     @staticmethod
     def from_proto(message: TransactionStateProto) -> TransactionState:
         """Decode a transaction state. An unknown state type is an error, because an outcome must not be guessed."""
         kind = number_of(StateKind, "TransactionStateProto.state_type", message.state_type)
+        if kind is StateKind.ABORTING and message.abort_sent_to_all:
+            return abort_of_all(message.details)
         return TransactionState(kind, message.details)
 
 

@@ -1,6 +1,8 @@
 """A participant that a program implements itself learns the outcome of each transaction that it has prepared."""
 
+import dataclasses
 import logging
+import pickle
 from contextlib import asynccontextmanager, suppress
 from unittest import mock
 
@@ -8,6 +10,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions.core.coordinator import PRESUMED_ABORTED
+from orbit_net._cluster.transactions.core.messages import abort_of_all
 from orbit_net._cluster.transactions.serving import branches
 from orbit_net.errors import ConfigurationError, DecodeError, NetworkError, TransactionAborted, TransactionRefused
 from orbit_net.model import NodeId
@@ -257,11 +260,36 @@ async def test_manual_transaction_commits_when_it_is_retried_after_its_abort(fai
 
 async def test_late_prepare_of_an_aborted_manual_transaction_is_aborted_by_a_query():
     table, identity = Table(), TransactionId.new(APP)
-    async with serving(table, Sender(TransactionState(StateKind.ABORTING))) as service:
+    async with serving(table, Sender(abort_of_all(None))) as service:
         await send(service, Abort(identity))
         await send(service, Prepare(identity, (), 1))
         await anyio.sleep(3)
         assert not table.held
+
+
+@pytest.mark.parametrize("together", [False, True], ids=["one by one", "broadcast"])
+async def test_participant_that_misses_the_manual_abort_of_all_aborts_with_its_reason(together):
+    table, identity = Table(), TransactionId.new(APP)
+    table.abort = mock.AsyncMock(wraps=table.abort)
+    async with running("app") as world, world.pool() as pool:
+        world.registry.add(LEDGER, table)
+        world.registry.add(SLOW, Table())
+        broadcast = world.nodes["app"].sender.broadcast_message
+        async with GrpcTransactionMessageSender(OWN, world.resolver, pool=pool) as sender, listening(world, sender):
+            await broadcast([LEDGER, SLOW], Prepare(identity, (), 1))
+            world.registry.remove(LEDGER)
+            for targets in [[LEDGER, SLOW]] if together else [[LEDGER], [SLOW]]:
+                await broadcast(targets, Abort(identity, "sold out"))
+            world.registry.add(LEDGER, table)
+            assert table.held
+            await anyio.sleep(10)
+    table.abort.assert_awaited_once_with(identity, "sold out")
+
+
+async def test_abort_of_all_is_an_ordinary_state_to_a_program():
+    plain = TransactionState(StateKind.ABORTING, "sold out")
+    for view in (lambda state: state, type, repr, hash, dataclasses.astuple, pickle.dumps):
+        assert view(abort_of_all("sold out")) == view(plain)
 
 
 @pytest.mark.parametrize("later_timeout", [1, 60])
@@ -294,15 +322,24 @@ async def test_manual_abort_after_a_restart_does_not_abort_another_participant()
     assert table.commits == 1
 
 
-async def test_partial_abort_is_recognised_by_the_text_that_0_9_0_sends():
+async def test_manual_abort_that_a_sender_of_0_8_0_reports_leaves_the_participant_in_doubt(caplog):
     table, identity = Table(), TransactionId.new(APP)
-    sender = Sender(TransactionState(StateKind.ABORTING, "the program has sent Abort, possibly to only some actors"))
-    async with serving(table, sender) as service:
+    async with serving(table, Sender(TransactionState(StateKind.ABORTING, "sold out"))) as service:
         await send(service, Prepare(identity, (), 1))
         await anyio.sleep(10)
-        assert sender.sent
+        [warning] = warnings_in(caplog)
+        assert "possibly only to other actors" in warning
         await send(service, Commit(identity))
     assert table.commits == 1
+
+
+@pytest.mark.parametrize(("is_manual", "kind"), [(False, StateKind.ABORTING), (True, StateKind.ABORTED)])
+async def test_abort_that_a_coordinator_reports_releases_the_participant(is_manual, kind):
+    table = Table()
+    async with serving(table, Sender(TransactionState(kind))) as service:
+        await send(service, Prepare(TransactionId.new(APP) if is_manual else ID, (), 1))
+        await anyio.sleep(3)
+        assert not table.held
 
 
 async def test_failed_abort_of_an_earlier_process_is_retryable_during_recovery():

@@ -57,9 +57,15 @@ class StateKind(IntEnum):
         return self in (StateKind.ABORTING, StateKind.ABORTED, StateKind.TIMED_OUT)
 
 
+class _AbortScope:
+    """The slot of :func:`abort_of_all`. As a field, it would change what ``astuple`` and ``asdict`` return."""
+
+    __slots__ = ("_abort_sent_to_all",)
+
+
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
-class TransactionState:
+class TransactionState(_AbortScope):
     """The state of a transaction, with optional human-readable ``details``."""
 
     kind: StateKind
@@ -67,6 +73,18 @@ class TransactionState:
 
     def __str__(self) -> str:
         return self.kind.name if self.details is None else f"{self.kind.name}: {self.details}"
+
+
+def abort_of_all(reason: str | None) -> TransactionState:
+    """Return the state of a manual transaction whose Abort has been sent to every prepared actor."""
+    state = TransactionState(StateKind.ABORTING, reason)
+    object.__setattr__(state, "_abort_sent_to_all", True)
+    return state
+
+
+def is_abort_of_all(state: TransactionState) -> bool:
+    """Return whether a state is from :func:`abort_of_all`. A copy is not, and so proves less."""
+    return getattr(state, "_abort_sent_to_all", False)
 
 
 @set_module("orbit_net.transactions")

@@ -9,6 +9,9 @@ restart. The node therefore reports only what its sender has seen:
 - before that, PREPARING until the Prepare's timeout has passed;
 - otherwise UNKNOWN. The participant keeps its vote, logs a warning, and lets an operator resolve the transaction.
 
+Built-in participants abort after any Abort. A program's own do so only if the state says that the Abort went to every
+target, because the program may still send them Commit. A node of 0.8.0 never says so.
+
 No timer aborts such a transaction. The abort would be in no log, so a Commit after a restart would take effect only on
 the participants that had not yet queried.
 """
@@ -21,7 +24,14 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.lru import BoundedDict
-from orbit_net._cluster.transactions.core.messages import Abort, Commit, Prepare, StateKind, TransactionState
+from orbit_net._cluster.transactions.core.messages import (
+    Abort,
+    Commit,
+    Prepare,
+    StateKind,
+    TransactionState,
+    abort_of_all,
+)
 from orbit_net._cluster.transactions.transaction_id import name_of
 from orbit_net.model import Int32Key, Int64Key, StringKey
 
@@ -40,11 +50,6 @@ _RETAINED_ACTORS: Final = 16_384
 
 UNDECIDED: Final = TransactionState(StateKind.PREPARING, "the program that sent the Prepare has not decided yet")
 NOT_COORDINATED: Final = TransactionState(StateKind.UNKNOWN, "the node's coordinator has not run this transaction")
-PARTLY_ABORTED: Final = TransactionState(StateKind.ABORTING, "the program has sent Abort, possibly to only some actors")
-"""Built-in participants abort on it. A program's own do not, because it may still send them Commit.
-
-Peers recognise it by its text, so changing a released text would make them abort.
-"""
 _COMMITTING: Final = TransactionState(StateKind.COMMITTING)
 _OVERDUE: Final = TransactionState(
     StateKind.UNKNOWN, "the program that sent the Prepare has sent no Commit or Abort within its timeout"
@@ -129,8 +134,8 @@ class ManualTransactions:
             return None
         if record.state is _COMMITTING and record.uncommitted != set():
             return _PARTLY_COMMITTED if now > record.deadline else UNDECIDED
-        if record.state.kind is StateKind.ABORTING and (record.unaborted or not record.knows_targets):
-            return PARTLY_ABORTED
+        if record.state.kind is StateKind.ABORTING and record.knows_targets and not record.unaborted:
+            return abort_of_all(record.state.details)
         return _OVERDUE if record.state is UNDECIDED and now > record.deadline else record.state
 
     def __repr__(self) -> str:

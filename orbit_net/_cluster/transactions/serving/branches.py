@@ -21,8 +21,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
-from orbit_net._cluster.transactions.core.messages import Abort, Commit, TransactionVote
-from orbit_net._cluster.transactions.sending.manual import PARTLY_ABORTED
+from orbit_net._cluster.transactions.core.messages import Abort, Commit, StateKind, TransactionVote, is_abort_of_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -79,8 +78,8 @@ def decision_of(identity: TransactionId, state: TransactionState) -> Decision | 
     if state in (PRESUMED_ABORTED, FORGOTTEN):
         # A manual transaction is in no log, and may still commit.
         return None if _is_manual(identity) else Abort(identity, "presumed aborted")
-    if state == PARTLY_ABORTED:
-        return None
+    if state.kind is StateKind.ABORTING and _is_manual(identity) and not is_abort_of_all(state):
+        return None  # the program may still send Commit to the others
     if state.kind.commits:
         return Commit(identity)
     return Abort(identity, state.details or "aborted") if state.kind.aborts else None

@@ -421,7 +421,9 @@ class Recovery:
         return participant
 
     def _warn_of_doubt(self, branch: Branch, state: TransactionState | None) -> None:
-        if state is not None:
+        if state is not None and state.kind is StateKind.ABORTING:
+            cause = f"has sent Abort, but possibly only to other actors ({state})"
+        elif state is not None:
             cause = f"reports {state}"
         elif self._sender is None:
             cause = "cannot be queried, because the TransactionService has no sender"

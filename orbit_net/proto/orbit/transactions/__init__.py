@@ -510,6 +510,11 @@ class TransactionStateProto(_pb.Message, name="orbit.transactions.TransactionSta
     details: "str | None" = _pb.declare(2, "string", optional=True)
     """Human-readable details."""
 
+    abort_sent_to_all: "bool" = _pb.declare(100, "bool")
+    """With ABORTING, in a manually coordinated transaction: Abort has been sent to every actor that was prepared.
+    Otherwise the program may still send Commit to some.
+    """
+
 
 @_pb.dataclass
 class TransactionStatusRequest(
@@ -656,25 +661,26 @@ _pb.register_files(
         b"nVoteProto.VoteTypeR\x08voteType\x12\x1b\x0a\x06reason\x18\x02 \x01(\x09H\x00R\x06reason\x88\x01\x01\x12\x1c"
         b"\x0a\x09retryable\x18d \x01(\x08R\x09retryable\x12\x19\x0a\x05state\x18e \x01(\x09H\x01R\x05state\x88\x01"
         b"\x01\"*\x0a\x08VoteType\x12\x07\x0a\x03YES\x10\x00\x12\x06\x0a\x02NO\x10\x01\x12\x0d\x0a\x09UNCERTAIN\x10"
-        b"\x02B\x09\x0a\x07_reasonB\x08\x0a\x06_state\"\xa3\x02\x0a\x15TransactionStateProto\x12R\x0a\x0astate_type"
+        b"\x02B\x09\x0a\x07_reasonB\x08\x0a\x06_state\"\xce\x02\x0a\x15TransactionStateProto\x12R\x0a\x0astate_type"
         b"\x18\x01 \x01(\x0e23.orbit.transactions.TransactionStateProto.StateTypeR\x09stateType\x12\x1d\x0a\x07details"
-        b"\x18\x02 \x01(\x09H\x00R\x07details\x88\x01\x01\"\x8a\x01\x0a\x09StateType\x12\x0d\x0a\x09PREPARING\x10\x00"
-        b"\x12\x0c\x0a\x08PREPARED\x10\x01\x12\x0e\x0a\x0aCOMMITTING\x10\x02\x12\x0d\x0a\x09COMMITTED\x10\x03\x12\x0c"
-        b"\x0a\x08ABORTING\x10\x04\x12\x0b\x0a\x07ABORTED\x10\x05\x12\x0d\x0a\x09TIMED_OUT\x10\x06\x12\x0a\x0a\x06FAIL"
-        b"ED\x10\x07\x12\x0b\x0a\x07UNKNOWN\x10dB\x0a\x0a\x08_details\"-\x0a\x12HealthCheckRequest\x12\x17\x0a\x07node"
-        b"_id\x18\x01 \x01(\x09R\x06nodeId\"\xc9\x01\x0a\x13HealthCheckResponse\x12F\x0a\x06status\x18\x01 \x01(\x0e2."
-        b".orbit.transactions.HealthCheckResponse.StatusR\x06status\x12\x18\x0a\x07version\x18\x02 \x01(\x09R\x07versi"
-        b"on\x12\x1b\x0a\x09uptime_ms\x18\x03 \x01(\x03R\x08uptimeMs\"3\x0a\x06Status\x12\x0b\x0a\x07UNKNOWN\x10\x00"
-        b"\x12\x0b\x0a\x07SERVING\x10\x01\x12\x0f\x0a\x0bNOT_SERVING\x10\x02\"i\x0a\x18TransactionStatusRequest\x12M"
-        b"\x0a\x0etransaction_id\x18\x01 \x01(\x0b2&.orbit.transactions.TransactionIdProtoR\x0dtransactionId\"\xd4\x01"
-        b"\x0a\x19TransactionStatusResponse\x12\x14\x0a\x05found\x18\x01 \x01(\x08R\x05found\x12?\x0a\x05state\x18\x02"
-        b" \x01(\x0b2).orbit.transactions.TransactionStateProtoR\x05state\x12\"\x0a\x0cparticipants\x18\x03 \x03(\x09R"
-        b"\x0cparticipants\x12\x1d\x0a\x0acreated_at\x18\x04 \x01(\x03R\x09createdAt\x12\x1d\x0a\x0aupdated_at\x18\x05"
-        b" \x01(\x03R\x09updatedAt2\xe7\x03\x0a\x12TransactionService\x12w\x0a\x16SendTransactionMessage\x12-.orbit.tr"
-        b"ansactions.TransactionMessageRequest\x1a..orbit.transactions.TransactionMessageResponse\x12x\x0a\x1bBroadcas"
-        b"tTransactionMessage\x12+.orbit.transactions.BroadcastMessageRequest\x1a,.orbit.transactions.BroadcastMessage"
-        b"Response\x12i\x0a\x16TransactionHealthCheck\x12&.orbit.transactions.HealthCheckRequest\x1a'.orbit.transactio"
-        b"ns.HealthCheckResponse\x12s\x0a\x14GetTransactionStatus\x12,.orbit.transactions.TransactionStatusRequest\x1a"
-        b"-.orbit.transactions.TransactionStatusResponseb\x06proto3",
+        b"\x18\x02 \x01(\x09H\x00R\x07details\x88\x01\x01\x12)\x0a\x11abort_sent_to_all\x18d \x01(\x08R\x0eabortSentTo"
+        b"All\"\x8a\x01\x0a\x09StateType\x12\x0d\x0a\x09PREPARING\x10\x00\x12\x0c\x0a\x08PREPARED\x10\x01\x12\x0e\x0a"
+        b"\x0aCOMMITTING\x10\x02\x12\x0d\x0a\x09COMMITTED\x10\x03\x12\x0c\x0a\x08ABORTING\x10\x04\x12\x0b\x0a\x07ABORT"
+        b"ED\x10\x05\x12\x0d\x0a\x09TIMED_OUT\x10\x06\x12\x0a\x0a\x06FAILED\x10\x07\x12\x0b\x0a\x07UNKNOWN\x10dB\x0a"
+        b"\x0a\x08_details\"-\x0a\x12HealthCheckRequest\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\"\xc9\x01"
+        b"\x0a\x13HealthCheckResponse\x12F\x0a\x06status\x18\x01 \x01(\x0e2..orbit.transactions.HealthCheckResponse.St"
+        b"atusR\x06status\x12\x18\x0a\x07version\x18\x02 \x01(\x09R\x07version\x12\x1b\x0a\x09uptime_ms\x18\x03 \x01("
+        b"\x03R\x08uptimeMs\"3\x0a\x06Status\x12\x0b\x0a\x07UNKNOWN\x10\x00\x12\x0b\x0a\x07SERVING\x10\x01\x12\x0f\x0a"
+        b"\x0bNOT_SERVING\x10\x02\"i\x0a\x18TransactionStatusRequest\x12M\x0a\x0etransaction_id\x18\x01 \x01(\x0b2&.or"
+        b"bit.transactions.TransactionIdProtoR\x0dtransactionId\"\xd4\x01\x0a\x19TransactionStatusResponse\x12\x14\x0a"
+        b"\x05found\x18\x01 \x01(\x08R\x05found\x12?\x0a\x05state\x18\x02 \x01(\x0b2).orbit.transactions.TransactionSt"
+        b"ateProtoR\x05state\x12\"\x0a\x0cparticipants\x18\x03 \x03(\x09R\x0cparticipants\x12\x1d\x0a\x0acreated_at"
+        b"\x18\x04 \x01(\x03R\x09createdAt\x12\x1d\x0a\x0aupdated_at\x18\x05 \x01(\x03R\x09updatedAt2\xe7\x03\x0a\x12T"
+        b"ransactionService\x12w\x0a\x16SendTransactionMessage\x12-.orbit.transactions.TransactionMessageRequest\x1a.."
+        b"orbit.transactions.TransactionMessageResponse\x12x\x0a\x1bBroadcastTransactionMessage\x12+.orbit.transaction"
+        b"s.BroadcastMessageRequest\x1a,.orbit.transactions.BroadcastMessageResponse\x12i\x0a\x16TransactionHealthChec"
+        b"k\x12&.orbit.transactions.HealthCheckRequest\x1a'.orbit.transactions.HealthCheckResponse\x12s\x0a\x14GetTran"
+        b"sactionStatus\x12,.orbit.transactions.TransactionStatusRequest\x1a-.orbit.transactions.TransactionStatusResp"
+        b"onseb\x06proto3",
     },
 )

@@ -63,25 +63,26 @@ FILES: tuple[bytes, ...] = (
     b"tionVoteProto.VoteTypeR\x08voteType\x12\x1b\x0a\x06reason\x18\x02 \x01(\x09H\x00R\x06reason\x88\x01\x01\x12\x1c"
     b"\x0a\x09retryable\x18d \x01(\x08R\x09retryable\x12\x19\x0a\x05state\x18e \x01(\x09H\x01R\x05state\x88\x01\x01\"*"
     b"\x0a\x08VoteType\x12\x07\x0a\x03YES\x10\x00\x12\x06\x0a\x02NO\x10\x01\x12\x0d\x0a\x09UNCERTAIN\x10\x02B\x09\x0a"
-    b"\x07_reasonB\x08\x0a\x06_state\"\xa3\x02\x0a\x15TransactionStateProto\x12R\x0a\x0astate_type\x18\x01 \x01(\x0e23"
+    b"\x07_reasonB\x08\x0a\x06_state\"\xce\x02\x0a\x15TransactionStateProto\x12R\x0a\x0astate_type\x18\x01 \x01(\x0e23"
     b".orbit.transactions.TransactionStateProto.StateTypeR\x09stateType\x12\x1d\x0a\x07details\x18\x02 \x01(\x09H\x00R"
-    b"\x07details\x88\x01\x01\"\x8a\x01\x0a\x09StateType\x12\x0d\x0a\x09PREPARING\x10\x00\x12\x0c\x0a\x08PREPARED\x10"
-    b"\x01\x12\x0e\x0a\x0aCOMMITTING\x10\x02\x12\x0d\x0a\x09COMMITTED\x10\x03\x12\x0c\x0a\x08ABORTING\x10\x04\x12\x0b"
-    b"\x0a\x07ABORTED\x10\x05\x12\x0d\x0a\x09TIMED_OUT\x10\x06\x12\x0a\x0a\x06FAILED\x10\x07\x12\x0b\x0a\x07UNKNOWN"
-    b"\x10dB\x0a\x0a\x08_details\"-\x0a\x12HealthCheckRequest\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\""
-    b"\xc9\x01\x0a\x13HealthCheckResponse\x12F\x0a\x06status\x18\x01 \x01(\x0e2..orbit.transactions.HealthCheckRespons"
-    b"e.StatusR\x06status\x12\x18\x0a\x07version\x18\x02 \x01(\x09R\x07version\x12\x1b\x0a\x09uptime_ms\x18\x03 \x01("
-    b"\x03R\x08uptimeMs\"3\x0a\x06Status\x12\x0b\x0a\x07UNKNOWN\x10\x00\x12\x0b\x0a\x07SERVING\x10\x01\x12\x0f\x0a\x0b"
-    b"NOT_SERVING\x10\x02\"i\x0a\x18TransactionStatusRequest\x12M\x0a\x0etransaction_id\x18\x01 \x01(\x0b2&.orbit.tran"
-    b"sactions.TransactionIdProtoR\x0dtransactionId\"\xd4\x01\x0a\x19TransactionStatusResponse\x12\x14\x0a\x05found"
-    b"\x18\x01 \x01(\x08R\x05found\x12?\x0a\x05state\x18\x02 \x01(\x0b2).orbit.transactions.TransactionStateProtoR\x05"
-    b"state\x12\"\x0a\x0cparticipants\x18\x03 \x03(\x09R\x0cparticipants\x12\x1d\x0a\x0acreated_at\x18\x04 \x01(\x03R"
-    b"\x09createdAt\x12\x1d\x0a\x0aupdated_at\x18\x05 \x01(\x03R\x09updatedAt2\xe7\x03\x0a\x12TransactionService\x12w"
-    b"\x0a\x16SendTransactionMessage\x12-.orbit.transactions.TransactionMessageRequest\x1a..orbit.transactions.Transac"
-    b"tionMessageResponse\x12x\x0a\x1bBroadcastTransactionMessage\x12+.orbit.transactions.BroadcastMessageRequest\x1a,"
-    b".orbit.transactions.BroadcastMessageResponse\x12i\x0a\x16TransactionHealthCheck\x12&.orbit.transactions.HealthCh"
-    b"eckRequest\x1a'.orbit.transactions.HealthCheckResponse\x12s\x0a\x14GetTransactionStatus\x12,.orbit.transactions."
-    b"TransactionStatusRequest\x1a-.orbit.transactions.TransactionStatusResponseb\x06proto3",
+    b"\x07details\x88\x01\x01\x12)\x0a\x11abort_sent_to_all\x18d \x01(\x08R\x0eabortSentToAll\"\x8a\x01\x0a\x09StateTy"
+    b"pe\x12\x0d\x0a\x09PREPARING\x10\x00\x12\x0c\x0a\x08PREPARED\x10\x01\x12\x0e\x0a\x0aCOMMITTING\x10\x02\x12\x0d"
+    b"\x0a\x09COMMITTED\x10\x03\x12\x0c\x0a\x08ABORTING\x10\x04\x12\x0b\x0a\x07ABORTED\x10\x05\x12\x0d\x0a\x09TIMED_OU"
+    b"T\x10\x06\x12\x0a\x0a\x06FAILED\x10\x07\x12\x0b\x0a\x07UNKNOWN\x10dB\x0a\x0a\x08_details\"-\x0a\x12HealthCheckRe"
+    b"quest\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\"\xc9\x01\x0a\x13HealthCheckResponse\x12F\x0a\x06statu"
+    b"s\x18\x01 \x01(\x0e2..orbit.transactions.HealthCheckResponse.StatusR\x06status\x12\x18\x0a\x07version\x18\x02 "
+    b"\x01(\x09R\x07version\x12\x1b\x0a\x09uptime_ms\x18\x03 \x01(\x03R\x08uptimeMs\"3\x0a\x06Status\x12\x0b\x0a\x07UN"
+    b"KNOWN\x10\x00\x12\x0b\x0a\x07SERVING\x10\x01\x12\x0f\x0a\x0bNOT_SERVING\x10\x02\"i\x0a\x18TransactionStatusReque"
+    b"st\x12M\x0a\x0etransaction_id\x18\x01 \x01(\x0b2&.orbit.transactions.TransactionIdProtoR\x0dtransactionId\"\xd4"
+    b"\x01\x0a\x19TransactionStatusResponse\x12\x14\x0a\x05found\x18\x01 \x01(\x08R\x05found\x12?\x0a\x05state\x18\x02"
+    b" \x01(\x0b2).orbit.transactions.TransactionStateProtoR\x05state\x12\"\x0a\x0cparticipants\x18\x03 \x03(\x09R\x0c"
+    b"participants\x12\x1d\x0a\x0acreated_at\x18\x04 \x01(\x03R\x09createdAt\x12\x1d\x0a\x0aupdated_at\x18\x05 \x01("
+    b"\x03R\x09updatedAt2\xe7\x03\x0a\x12TransactionService\x12w\x0a\x16SendTransactionMessage\x12-.orbit.transactions"
+    b".TransactionMessageRequest\x1a..orbit.transactions.TransactionMessageResponse\x12x\x0a\x1bBroadcastTransactionMe"
+    b"ssage\x12+.orbit.transactions.BroadcastMessageRequest\x1a,.orbit.transactions.BroadcastMessageResponse\x12i\x0a"
+    b"\x16TransactionHealthCheck\x12&.orbit.transactions.HealthCheckRequest\x1a'.orbit.transactions.HealthCheckRespons"
+    b"e\x12s\x0a\x14GetTransactionStatus\x12,.orbit.transactions.TransactionStatusRequest\x1a-.orbit.transactions.Tran"
+    b"sactionStatusResponseb\x06proto3",
     # orbit/transactions/exchange.proto
     b"\x0a!orbit/transactions/exchange.proto\x12\x12orbit.transactions\x1a$orbit/transactions/transaction.proto\"\x9d"
     b"\x01\x0a\x15ExchangeRequestsProto\x12$\x0a\x0esender_node_id\x18\x01 \x01(\x09R\x0csenderNodeId\x12D\x0a\x08requ"
@@ -192,6 +193,7 @@ COMMENTS: dict[str, str] = {
     'orbit.transactions.TransactionStateProto': 'The state of a transaction.',
     'orbit.transactions.TransactionStateProto.state_type': 'The current state.',
     'orbit.transactions.TransactionStateProto.details': 'Human-readable details.',
+    'orbit.transactions.TransactionStateProto.abort_sent_to_all': 'With ABORTING, in a manually coordinated transaction: Abort has been sent to every actor that was prepared.\nOtherwise the program may still send Commit to some.',
     'orbit.transactions.TransactionStateProto.StateType': 'The states that a transaction passes through.',
     'orbit.transactions.HealthCheckRequest': "Requests the status of a node's transaction service.",
     'orbit.transactions.HealthCheckRequest.node_id': 'The requesting node.',
