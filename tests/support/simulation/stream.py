@@ -22,8 +22,9 @@ class VirtualStream(ByteStream):
     It retransmits with backoff, and resets after the network's ``patience`` attempts.
     """
 
-    def __init__(self, network, host):
+    def __init__(self, network, host, *, is_client=False):
         self.host = host
+        self.is_client = is_client
         self.peer = None
         self._life = host.lives
         self._network = network

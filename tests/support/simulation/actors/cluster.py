@@ -91,10 +91,10 @@ class Cluster:
         self._check()
 
     def wait_for_keepalives(self):
-        """Wait until no connection from before a power loss is open. A call on one rightly gets ``ConnectionLost``."""
+        """Wait until no client has a connection from before a power loss. A call on it rightly fails."""
         world = self.world
         deadline = world.now + _SILENCE
-        while half_open := [stream for stream in world.network.streams if stream.is_half_open]:
+        while half_open := [stream for stream in world.network.streams if stream.is_client and stream.is_half_open]:
             if world.now > deadline:
                 raise InvariantViolation(f"after {_SILENCE:.0f} s, no keepalive has closed {half_open}")
             world.run(world.now + 1.0)
