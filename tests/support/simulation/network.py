@@ -88,12 +88,13 @@ class Network:
         if server is None or not server.up or server.lives != life:
             await anyio.sleep(self.delay())
             raise ConnectError(f"no listener at {address}")
-        ours, theirs = VirtualStream(self, host, is_client=True), VirtualStream(self, server)
+        ours, theirs = VirtualStream(self, host), VirtualStream(self, server)
         ours.join(theirs)
         self.streams = [stream for stream in self.streams if stream.alive or stream.peer.alive]
         self.streams += (ours, theirs)
         server.spawn(accept, theirs)
         await anyio.sleep(self.delay())
+        ours.is_client = True
         return ours
 
     def delay(self):

@@ -22,9 +22,10 @@ class VirtualStream(ByteStream):
     It retransmits with backoff, and resets after the network's ``patience`` attempts.
     """
 
-    def __init__(self, network, host, *, is_client=False):
+    def __init__(self, network, host):
         self.host = host
-        self.is_client = is_client
+        self.is_client = False
+        """Whether a call of ``connect`` has returned it. One that is cancelled leaves it without an owner."""
         self.peer = None
         self._life = host.lives
         self._network = network

@@ -91,13 +91,18 @@ class Cluster:
         self._check()
 
     def wait_for_keepalives(self):
-        """Wait until no client has a connection from before a power loss. A call on it rightly fails."""
+        """Wait until no node has a connection from before a peer's power loss. A call on it rightly fails."""
         world = self.world
         deadline = world.now + _SILENCE
-        while half_open := [stream for stream in world.network.streams if stream.is_client and stream.is_half_open]:
+        while half_open := self._half_open_between_nodes():
             if world.now > deadline:
                 raise InvariantViolation(f"after {_SILENCE:.0f} s, no keepalive has closed {half_open}")
             world.run(world.now + 1.0)
+
+    def _half_open_between_nodes(self):
+        """Return the connections that get PINGs. A server, and an idle client of etcd, rely on TCP keepalive."""
+        clients = [stream for stream in self.world.network.streams if stream.is_client]
+        return [stream for stream in clients if stream.is_half_open and stream.peer.host.name in self.members]
 
     def _check(self):
         ConvergenceCheck(self).check()
