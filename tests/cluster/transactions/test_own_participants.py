@@ -4,6 +4,7 @@ import dataclasses
 import logging
 import pickle
 from contextlib import asynccontextmanager, suppress
+from typing import get_type_hints
 from unittest import mock
 
 import anyio
@@ -290,6 +291,7 @@ async def test_abort_of_all_is_an_ordinary_state_to_a_program():
     plain = TransactionState(StateKind.ABORTING, "sold out")
     for view in (lambda state: state, type, repr, hash, dataclasses.astuple, pickle.dumps):
         assert view(abort_of_all("sold out")) == view(plain)
+    assert list(get_type_hints(TransactionState)) == ["kind", "details"]
 
 
 @pytest.mark.parametrize("later_timeout", [1, 60])

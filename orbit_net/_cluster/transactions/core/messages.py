@@ -62,6 +62,9 @@ class _AbortScope:
 
     __slots__ = ("_abort_sent_to_all",)
 
+    if TYPE_CHECKING:  # get_type_hints() must not list it either
+        _abort_sent_to_all: bool
+
 
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
