@@ -62,6 +62,8 @@ async def test_concurrent_resolvers_agree_on_one_owner_per_actor():
         for number in range(20):
             node = resolver(servers, info(f"n{number}", "Account"))
             resolvers.append(await stack.enter_async_context(node))
+        # A new watch can lag by 0.1 s, so the first node could know only itself. The other views may still differ.
+        await until(lambda: len(resolvers[0].nodes) > 1)
         answers = {}
 
         async def claim(index, key):
