@@ -149,14 +149,15 @@ async def test_rolling_upgrade_applies_every_durable_call_once(tmp_path, old):
                 for seed in range(CALLERS):
                     tasks.start_soon(ledger.call_until_stopped, Random(seed))
                 await settle()
-                # The second restart of a hands its actors back to the old nodes.
-                for name, handover in zip("aabc", [(old, NEW), (NEW, old), None, None], strict=True):
+                for step, name in enumerate("aabc"):
                     await cluster.stop(name)
+                    if step == 1:  # the old nodes get a's actors back, but only while it is down
+                        await ledger.wait_for_handover(NEW, old)
                     cluster.start(name)
                     await settle()
                     await cluster.wait_healthy(name)
-                    if handover:
-                        await ledger.wait_for_handover(*handover)
+                    if step == 0:
+                        await ledger.wait_for_handover(old, NEW)
                     await settle()
                 if old == PREVIOUS:
                     for name in "abc":
