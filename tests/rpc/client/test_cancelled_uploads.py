@@ -12,7 +12,8 @@ from orbit_net.client import Channel
 from orbit_net.grpclib.client import Channel as GrpclibChannel
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
-from support.echo import Echo, EchoStub, RawCodec
+from support.echo import Echo, EchoStub, RawCodec, running
+from support.settle import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -194,3 +195,73 @@ async def test_end_in_the_cleanup_of_a_cancelled_asyncio_task_commits_nothing(an
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(upload(EchoStub(channel)), 1)
     assert store.committed == []
+
+
+class Acknowledging(Store):
+    """Acknowledges each row, and commits at the end of the request."""
+
+    async def chat(self, stream):
+        rows = []
+        async for row in stream:
+            rows.append(row)
+            await stream.send_message(row)
+        self.committed.append(rows)
+
+
+async def all_rows():
+    for row in ROWS:
+        yield row
+
+
+async def read_acknowledgements(replies):
+    assert [await anext(replies) for _ in ROWS] == ROWS
+
+
+async def cancel_after_a_generator(stub):
+    with anyio.CancelScope() as scope:
+        async with stub.chat(all_rows()) as replies:
+            await read_acknowledgements(replies)
+            scope.cancel()
+
+
+async def close_after_a_generator(stub):
+    replies = stub.chat(all_rows())
+    await read_acknowledgements(replies)
+    await replies.aclose()
+
+
+async def cancel_after_a_sending_task(stub):
+    async def send():
+        for row in ROWS:
+            await stream.send_message(row)
+        await stream.end()
+
+    async with anyio.create_task_group() as tasks, stub.chat() as stream:
+        tasks.start_soon(send)
+        await read_acknowledgements(stream)
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("upload", [cancel_after_a_generator, close_after_a_generator, cancel_after_a_sending_task])
+async def test_upload_is_committed_if_its_reader_cancels_on_the_last_acknowledgement(upload):
+    store, rounds = Acknowledging(), 10  # trio shuffles its tasks
+    async with running(store) as (_, _, stub):  # over a socket, a reply takes fewer passes than in memory
+        for _ in range(rounds):
+            await upload(stub)
+            await stub.unary(b"")
+    assert store.committed == [ROWS] * rounds
+
+
+async def test_reply_neither_releases_a_cancelled_end_nor_is_lost_while_it_waits():
+    store = Acknowledging()
+    async with connected(store) as channel, EchoStub(channel).chat() as stream:
+        await stream.send_message(b"1")
+        await until(lambda: stream.arrived)
+        with anyio.CancelScope() as scope:
+            scope.cancel()
+            await stream.end()
+            await stream.recv_message()
+        assert scope.cancelled_caught
+        assert not stream._call.replay.ended
+        assert [reply async for reply in stream] == [b"1"]
+    assert store.committed == [[b"1"]]
