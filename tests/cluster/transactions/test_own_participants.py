@@ -498,3 +498,58 @@ async def test_name_above_the_limit_of_postgresql_is_rejected():
     assert len(ID.to_name(actor("own", "k" * room))) == 199
     with pytest.raises(ConfigurationError, match="shorten"):
         ID.to_name(actor("own", "k" * (room + 1)))
+
+
+async def test_recovery_uses_the_result_of_a_plain_function():
+    table = Table(ID)
+    async with serving(table, Sender(COMMITTING)) as service:
+        async with service.recovering(lambda: [each.to_name(LEDGER) for each in table.held]):
+            await anyio.sleep(1)
+    assert (table.held, table.commits) == (set(), 1)
+
+
+@pytest.mark.parametrize("first_copy_ends_at", [1, 3], ids=["before the NO", "after the NO"])
+async def test_no_vote_beside_another_copy_of_the_prepare_causes_a_query_at_once(first_copy_ends_at):
+    table = Table(delay=first_copy_ends_at)
+
+    async def time_out_on_the_lock(*arguments):
+        await anyio.sleep(1.5)
+        return TransactionVote.no("locked", retryable=True)
+
+    async with serving(table, Sender(PRESUMED_ABORTED)) as service, anyio.create_task_group() as tasks:
+        tasks.start_soon(send, service, Prepare(ID, (), 30))
+        await anyio.sleep(0.5)
+        table.prepare = time_out_on_the_lock
+        assert (await send(service, Prepare(ID, (), 30))).vote.kind is VoteKind.NO
+        await anyio.sleep(2)
+        assert (table.held, service.in_doubt_transactions) == (set(), [])
+
+
+async def test_removal_of_a_participant_with_a_vote_is_warned_of(caplog):
+    async with serving(Table(), Sender(COMMITTING)) as service:
+        await send(service, Prepare(ID, (), 1))
+        service.participants.remove(LEDGER)
+        await anyio.sleep(60)
+    [warning] = warnings_in(caplog)
+    assert f"{LEDGER} was removed" in warning
+    assert str(ID) in warning
+
+
+async def test_program_may_answer_a_failed_manual_commit_with_an_abort():
+    table, identity = Table(), TransactionId.new(APP)
+    table.errors = [ConnectionError()]
+    async with serving(table, None) as service:
+        for message in (Prepare(identity, ()), Commit(identity), Abort(identity)):
+            await send(service, message)
+        await anyio.sleep(60)
+    assert (table.held, table.commits) == (set(), 0)
+
+
+async def test_json_of_a_yes_vote_reaches_the_caller():
+    table = Table()
+    table.prepare = mock.AsyncMock(return_value=TransactionVote.yes('{"balance": 70}'))
+    async with running("app", "own") as world:
+        world.registry.add(LEDGER, table)
+        async with world.nodes["app"].coordinator.transaction() as transaction:
+            await transaction.add_operation(LEDGER, "add", -30)
+    assert transaction.states == {LEDGER: '{"balance": 70}'}

@@ -31,11 +31,13 @@ class OrbitRsCoordinator(TransactionServiceBase):
     """A two-phase commit coordinator. ``addresses`` maps actor types to participants.
 
     It writes its ID in brackets, sends each actor its own operations, aborts on the first vote that is not YES, ignores
-    status queries and persists nothing. ``received`` has the incoming messages, ``refused`` the errors in responses.
+    status queries and persists nothing. It sends each message once, and counts only the replies that come as separate
+    messages. ``received`` has the incoming messages, ``refused`` the errors in responses, which it only logs.
     """
 
-    def __init__(self, name, addresses):
+    def __init__(self, name, addresses, *, connect=Channel):
         self.name = name
+        self.connect = connect
         self.addresses = dict(addresses)
         self.received = []
         self.refused = []
@@ -72,6 +74,26 @@ class OrbitRsCoordinator(TransactionServiceBase):
         for actor in actors:
             await (self.commit if committed else self.abort)(identity, actor)
         return committed, identity
+
+    async def wait_for_acknowledgements(self, identity, actors, *, timeout=30.0):
+        """Return whether each actor has acknowledged the decision, by actor, once all have replied or time is up."""
+        with anyio.move_on_after(timeout):
+            while not self._acknowledgements(identity).keys() >= set(actors):
+                await self._news.wait()
+        return self._acknowledgements(identity)
+
+    def _acknowledgements(self, identity):
+        replies = (message.acknowledge for message in self.received if message.acknowledge is not None)
+        return {
+            (reply.participant_type, reply.participant_key): reply.success
+            for reply in replies
+            if reply.transaction_id.id == identity.id
+        }
+
+    async def expire(self, identity, actors):
+        """Send Abort, as its clean-up does for every transaction whose time is up, even after the Commit."""
+        for actor in actors:
+            await self.abort(identity, actor)
 
     async def prepare(self, identity, operations, *, timeout=10.0):
         """Send each actor its operations."""
@@ -121,7 +143,7 @@ class OrbitRsCoordinator(TransactionServiceBase):
             timeout_ms=10_000,
         )
         try:
-            async with Channel(self.addresses[actor[0]]) as channel:
+            async with self.connect(self.addresses[actor[0]]) as channel:
                 answer = await TransactionServiceStub(channel).send_transaction_message(request, timeout=10)
         except OrbitError as error:
             self.refused.append(str(error))

@@ -1,25 +1,32 @@
 """The unfinished transactions of a program's own participants, as a sans-IO state machine.
 
 A *branch* is one participant's part of one transaction, as in XA. Under presumed abort a coordinator forgets what it
-has not committed, so the participant's side must ask. Four rules ensure that each branch gets its outcome:
+has not committed, so the participant's side must ask. Five rules ensure that each branch gets its outcome:
 
 1. A branch exists from the start of ``prepare``, because one that fails or is cancelled may have prepared all the same.
    It ends with a no vote, or with a decision that began while no ``prepare`` ran. So a decision never waits for a hung
    ``prepare``, and is executed again after it.
-2. Recent decisions are retained, and a Prepare that arrives after one does not reach the participant. But a program
-   may use the ID of a manual transaction again, so there each Prepare starts a new attempt.
-3. A branch is *due* for a query only after a fault: the Prepare's timeout has passed, or its connection has closed.
+2. Recent decisions are retained. A Prepare that arrives after one does not reach the participant, nor does the opposite
+   decision from Orbit-RS. But the program of a manual transaction may answer a failed commit with an Abort, or use the
+   ID again: there each decision is executed, and each Prepare starts a new attempt.
+3. A branch is *due* for a query only after a fault: the Prepare's timeout has passed, its connection has closed, or
+   one of two copies of it has voted no.
 4. Nothing here is durable. A *scan* of the program's database finds the branches of an earlier process, and those
    whose statement reached the database after their abort.
+5. A participant with one connection commits or rolls back whatever is open. So a decision that may have nothing left
+   to finish is held while another transaction of that participant is open: an *obstacle*. A participant that holds
+   two votes at once must tell them apart, and has no obstacles.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from dataclasses import dataclass, replace
+from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, StateKind, TransactionVote, is_abort_of_all
 
@@ -35,7 +42,7 @@ Decision: TypeAlias = Commit | Abort
 _Key: TypeAlias = tuple[str, Name]
 
 MAX_BRANCHES: Final = 50_000
-"""Unfinished branches, in about 40 MB: fifty transactions of the largest size. Beyond that the oldest is dropped."""
+"""Unfinished branches, in about 40 MB: fifty transactions of the largest size. Beyond that the first is dropped."""
 _RETAINED: Final = 10_000
 """Decisions that are retained, as many as the built-in participants retain."""
 _MAX_KEY: Final = 1_000
@@ -48,7 +55,11 @@ _MAX_DELAY: Final = 10.0
 
 @dataclass(slots=True, eq=False)
 class Branch:
-    """One participant's part of a transaction. ``preparing`` and ``deciding`` count its methods that are running."""
+    """One participant's part of a transaction.
+
+    ``preparing`` and ``deciding`` count its methods that are running. ``voted_at`` and ``decided_at`` are the numbers
+    of its first vote and its first decision, in one sequence for all branches.
+    """
 
     key: _Key
     id: TransactionId
@@ -58,7 +69,8 @@ class Branch:
     preparing: int = 0
     deciding: int = 0
     decision: Decision | None = None
-    has_voted: bool = False
+    voted_at: float = inf
+    decided_at: float = inf
     may_be_prepared: bool = False
     was_scanned: bool = False
     is_disconnected: Callable[[], bool] | None = None
@@ -68,17 +80,33 @@ class Branch:
         """Whether it has outlasted enough attempts for a warning."""
         return self.delay >= _MAX_DELAY
 
+    @property
+    def has_voted(self) -> bool:
+        """Whether a ``prepare`` has returned a vote other than no."""
+        return self.voted_at < inf
 
-def _is_manual(identity: TransactionId) -> bool:
+    @property
+    def may_be_finished(self) -> bool:
+        """Whether a decision may find nothing to do, because an earlier one or a failed ``prepare`` has done it."""
+        return self.decided_at < inf or not self.has_voted
+
+
+def is_manual(identity: TransactionId) -> bool:
+    """Return whether a transaction is in no log of ours. Those of Orbit-RS differ only by their requests."""
     return not (identity.log_id or identity.number)  # only a coordinator numbers its transactions
+
+
+def _votes_overlap(one: Branch, other: Branch | None) -> bool:
+    """Return whether both branches have had a vote and no decision at the same time."""
+    return other is not None and max(one.voted_at, other.voted_at) < min(one.decided_at, other.decided_at)
 
 
 def decision_of(identity: TransactionId, state: TransactionState) -> Decision | None:
     """Return the decision that a coordinator's response proves, or None."""
     if state in (PRESUMED_ABORTED, FORGOTTEN):
         # A manual transaction is in no log, and may still commit.
-        return None if _is_manual(identity) else Abort(identity, "presumed aborted")
-    if state.kind is StateKind.ABORTING and _is_manual(identity) and not is_abort_of_all(state):
+        return None if is_manual(identity) else Abort(identity, "presumed aborted")
+    if state.kind is StateKind.ABORTING and is_manual(identity) and not is_abort_of_all(state):
         return None  # the program may still send Commit to the others
     if state.kind.commits:
         return Commit(identity)
@@ -90,9 +118,13 @@ class Branches:
 
     def __init__(self) -> None:
         self.unfinished: OrderedDict[_Key, Branch] = OrderedDict()
+        """The aborted branches come first, so that a search for obstacles can leave them out."""
         self.dropped = 0
         self._committed: OrderedDict[_Key, bool] = OrderedDict()  # hot path: a BoundedDict costs a call for each
         self._ended_in_scan: set[_Key] | None = None
+        self._events = 0
+        self._concurrent: BoundedDict[Name, None] = BoundedDict(_RETAINED)
+        """The participants that were found to hold two votes at once."""
         self._last_id: TransactionId | None = None
         self._last_text = ""
 
@@ -107,7 +139,7 @@ class Branches:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def begin_prepare(self, name: Name, message: Prepare, now: float) -> Branch | TransactionVote:
+    def begin_prepare(self, name: Name, message: Prepare, now: float, *, is_orbit_rs: bool) -> Branch | TransactionVote:
         """Return the branch for which to call ``prepare``, or the vote if the transaction is already decided."""
         identity = message.transaction_id
         text = self._last_text if identity is self._last_id else self._text_of(identity)
@@ -115,7 +147,7 @@ class Branches:
         is_committed = self._committed.get(key)
         branch = self.unfinished.get(key)
         is_repeated = branch is not None or is_committed is not None
-        if is_repeated and not is_committed and _is_manual(identity):
+        if is_repeated and not is_committed and is_manual(identity) and not is_orbit_rs:
             self._begin_attempt(key)
             branch = self.unfinished.get(key)
         elif is_committed is False:
@@ -141,15 +173,20 @@ class Branches:
         branch = self.unfinished.get(key)
         if branch is None:
             return
-        branch.decision = None
+        branch.decision, branch.voted_at, branch.decided_at = None, inf, inf
+        self.unfinished.move_to_end(key)
         if not branch.preparing:  # a query in flight holds the old object, so its response is ignored
             self.unfinished[key] = replace(branch, deciding=0, was_scanned=False)
 
-    def end_prepare(self, branch: Branch, *, voted_no: bool = False) -> Decision | None:
+    def end_prepare(self, branch: Branch, *, has_vote: bool, voted_no: bool) -> Decision | None:
         """Record the end of ``prepare``. Return a decision that has overtaken it, which must be executed again."""
         branch.preparing -= 1
-        if not voted_no:
+        if voted_no:
+            branch.due = -inf  # a no voter gets no Abort, but another copy of the Prepare may prepare, or has done so
+        else:
             branch.may_be_prepared = True
+            if has_vote and branch.voted_at == inf:
+                branch.voted_at = self._events = self._events + 1
         if branch.preparing:
             return None
         if not branch.may_be_prepared:
@@ -157,23 +194,47 @@ class Branches:
             return None
         return branch.decision
 
-    def begin_decision(self, name: Name, decision: Decision) -> Branch | None:
+    def outcome(self, name: Name, identity: TransactionId) -> bool | None:
+        """Return whether the decision that a participant has received is Commit, or None if none is retained."""
+        key = self._text_of(identity), name
+        branch = self.unfinished.get(key)
+        if branch is not None and branch.decision is not None:
+            return isinstance(branch.decision, Commit)
+        return self._committed.get(key)
+
+    def adopt(self, name: Name, identity: TransactionId) -> None:
+        """Add a branch for a decision that will not be resent, if there is none and the limit allows it."""
+        key = self._text_of(identity), name
+        if key not in self.unfinished and len(self.unfinished) < MAX_BRANCHES:
+            self.unfinished[key] = Branch(key, identity, name, -inf)
+
+    def begin_decision(self, name: Name, decision: Decision, *, is_orbit_rs: bool) -> Branch | None:
         """Record the start of ``commit`` or ``abort``. Return its branch, if there is one."""
         identity = decision.transaction_id
         text = self._last_text if identity is self._last_id else self._text_of(identity)
         key = text, name
         branch = self.unfinished.get(key)
         commits = isinstance(decision, Commit)
-        is_unprepared_commit = commits and branch is None and not identity.log_id
+        is_unprepared_commit = commits and branch is None and not identity.log_id and not is_orbit_rs
         if not is_unprepared_commit and len(name[1]) <= _MAX_KEY:
             self._committed.setdefault(key, commits)
             if len(self._committed) > _RETAINED:
                 self._committed.popitem(last=False)
         if branch is None:
             return None
-        branch.decision = decision
+        if branch.decision is None and commits:  # hot path: it keeps its position
+            branch.decision = decision
+        else:
+            self.record_decision(branch, decision)
+        if branch.decided_at == inf:
+            branch.decided_at = self._events = self._events + 1
         branch.deciding += 1
         return branch
+
+    def record_decision(self, branch: Branch, decision: Decision) -> None:
+        """Set the decision of an unfinished branch, without executing it."""
+        branch.decision = decision
+        self.unfinished.move_to_end(branch.key, last=isinstance(decision, Commit))
 
     def end_decision(self, branch: Branch, clock: Callable[[], float], *, is_final: bool) -> None:
         """Record the end of ``commit`` or ``abort``. Unless it is final, it is repeated when the branch is due."""
@@ -205,10 +266,41 @@ class Branches:
         """Return whether a branch is unfinished, and none of its methods is running."""
         return not branch.preparing and not branch.deciding and self.unfinished.get(branch.key) is branch
 
-    def has_voted(self, name: Name, identity: TransactionId) -> bool:
-        """Return whether a participant has voted on a transaction, and still needs its decision."""
-        branch = self.unfinished.get((self._text_of(identity), name))
-        return branch is not None and branch.has_voted
+    def find(self, name: Name, identity: TransactionId) -> Branch | None:
+        """Return a participant's unfinished branch of a transaction, or None."""
+        return self.unfinished.get((self._text_of(identity), name))
+
+    def is_concurrent(self, name: Name) -> bool:
+        """Return whether :meth:`obstacles` has found that a participant holds several votes at once."""
+        return name in self._concurrent
+
+    def obstacles(self, name: Name, decision: Decision) -> list[Branch]:
+        """Return the participant's other branches that a decision could end by mistake.
+
+        Those that are still preparing count only for an Abort. One that a Commit ends early has probably waited for
+        that Commit's locks, and has done nothing yet.
+        """
+        if self.is_concurrent(name):
+            return []
+        own = self.find(name, decision.transaction_id)
+        last_voter, found = own, []
+        for other in reversed(self.unfinished.values()):
+            if isinstance(other.decision, Abort):
+                break
+            if other.name != name or other is own:
+                continue
+            if other.has_voted:
+                if _votes_overlap(other, own) or _votes_overlap(other, last_voter):
+                    self._concurrent[name] = None
+                    return []
+                last_voter = other
+            if isinstance(decision, Abort):
+                is_open = other.has_voted or other.preparing > 0
+            else:
+                is_open = other.has_voted and other.decision is None
+            if is_open:
+                found.append(other)
+        return found
 
     def in_doubt(self) -> list[Branch]:
         """Return the branches that may be prepared."""
@@ -251,4 +343,4 @@ class Branches:
                 continue
             branch = self.unfinished[key] = Branch(key, identity, key[1], now, may_be_prepared=True, was_scanned=True)
             if key in self._committed:
-                branch.decision = Commit(identity) if self._committed[key] else Abort(identity, "aborted")
+                self.record_decision(branch, Commit(identity) if self._committed[key] else Abort(identity, "aborted"))
