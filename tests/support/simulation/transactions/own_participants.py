@@ -8,6 +8,7 @@ from random import Random
 
 import anyio
 
+from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._cluster.transactions.serving.authorization import TransactionGate
 from orbit_net._cluster.transactions.serving.branches import Branches
 from orbit_net._cluster.transactions.serving.recovery import Recovery
@@ -35,6 +36,7 @@ from support.simulation.world import World
 __all__ = ["OWN_BUGS", "simulate_own"]
 
 _NAMES = "abc"
+_PLAIN = "d"
 _CALM = 150.0
 """Seconds after the last fault in which everything has to be over. A message may be 100 s late."""
 
@@ -45,6 +47,12 @@ OWN_BUGS = {
     "silence is an abort": Bug(Recovery, "_recover", "None if state is None", "Abort(identity) if state is None"),
     "each response is a commit": Bug(Recovery, "_recover", "decision_of(identity, state)", "Commit(identity)"),
     "a stored name lacks the log": Bug(TransactionId, "to_name", "self.log_id, self.number", "0, 0"),
+    "the service repeats an abort during another transaction": Bug(
+        Recovery, "_execute", "needs_gap = branch.may_be_finished", "needs_gap = False"
+    ),
+    "a resent Abort runs during another transaction": Bug(
+        Recovery, "_check_resent_abort", "if obstacles:", "if False:"
+    ),
 }
 
 
@@ -92,16 +100,59 @@ class _Table:
         return None
 
 
+class _Connection:
+    """A participant with one open transaction at most, which does not use ``recovering()``.
+
+    Its first ``abort`` of a transaction checks the ID, since an Abort may come without a Prepare. A repeated one rolls
+    back whatever is open, and raises if nothing is.
+    """
+
+    def __init__(self, cluster, actor):
+        self._cluster = cluster
+        self.actor = actor
+        self.held = set()
+        self.committed = set()
+        self._aborted = set()
+
+    async def prepare(self, transaction_id, operations, timeout):
+        name, random = transaction_id.to_name(self.actor), self._cluster.world.random
+        if name in self.committed:
+            return TransactionVote.yes()
+        if self.held - {name}:
+            return TransactionVote.no("busy", retryable=True)
+        is_repeated, self.held = name in self.held, {name}
+        if self._cluster.is_faulty and not is_repeated and random.random() < 0.1:
+            self.held = set()
+            raise ValueError("an invalid operation")
+        with anyio.CancelScope(shield=True):
+            await anyio.sleep(random.choice([0.001] * 5 + [0.5, 4.0]))
+        return TransactionVote.yes()
+
+    async def commit(self, transaction_id):
+        name = transaction_id.to_name(self.actor)
+        self.committed |= self.held & {name}
+        self.held.discard(name)
+
+    async def abort(self, transaction_id, reason):
+        name = transaction_id.to_name(self.actor)
+        undone = set(self.held) if name in self._aborted else self.held & {name}
+        self._aborted.add(name)
+        self.held -= undone
+        if not undone and self._cluster.is_faulty:
+            raise RuntimeError("no transaction is active")
+
+
 class _Cluster:
-    """Nodes that each have a coordinator and several tables."""
+    """Nodes that each have a coordinator and several tables, and a node with single connections that never restarts."""
 
     def __init__(self, world):
         self.world = world
         self.is_faulty = True
         self.variant = Variant.of(world.random)
         self.tables = {name: [_Table(self, account(name, number)) for number in range(4)] for name in _NAMES}
+        self.tables[_PLAIN] = [_Connection(self, account(_PLAIN, number)) for number in range(2)]
         self.resolver = StaticNodeResolver(
-            [NodeInfo(NodeId(name), name, 1, NodeCapabilities((f"Account-{name}",))) for name in _NAMES]
+            [NodeInfo(NodeId(name), name, 1, NodeCapabilities((f"Account-{name}",))) for name in self.tables]
         )
         self.services = {}
         self.begun = {}
@@ -130,7 +181,10 @@ class _Cluster:
         try:
             async with AsyncExitStack() as stack:
                 await stack.enter_async_context(coordinator)
-                await stack.enter_async_context(service.recovering(prepared))
+                if host.name == _PLAIN:
+                    service._accept_server_tasks(await stack.enter_async_context(TaskOwner("a server")))
+                else:
+                    await stack.enter_async_context(service.recovering(prepared))
                 calls.serve(service)
                 while self.is_faulty:
                     host.spawn(self._transact, host, coordinator)
@@ -142,7 +196,7 @@ class _Cluster:
 
     async def _transact(self, host, coordinator):
         random = self.world.random
-        tables = [random.choice(self.tables[name]) for name in random.sample(_NAMES, 2)]
+        tables = [random.choice(self.tables[name]) for name in random.sample(list(self.tables), 2)]
         with suppress(TransactionInDoubt, TransactionRefused):
             try:
                 async with coordinator.transaction() as transaction:
@@ -173,10 +227,15 @@ def simulate_own(seed, transactions=80):
     with World(seed) as world, annotate_failure(world, f"replay: make sim-tx SEED={seed} RUNS=1"):
         cluster = _Cluster(world)
         world.network.conditions = cluster.variant.network
-        for name in _NAMES:
+        for name in cluster.tables:
             cluster.boot(world.host(name))
         faults = Faults(world, 2.0, cluster.boot)
-        faults.kinds = (faults.crash, faults.kill, faults.pause, faults.split, faults.heal, faults.heal)
+
+        def stop():
+            how = world.random.choice([faults.crash, faults.kill])
+            how(world.hosts[world.random.choice(_NAMES)])
+
+        faults.kinds = (stop, stop, faults.pause, faults.split, faults.heal, faults.heal)
         world.run(when=lambda: len(cluster.begun) >= transactions)
         cluster.is_faulty = False
         faults.end()
