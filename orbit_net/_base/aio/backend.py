@@ -208,6 +208,48 @@ def is_default_interrupt_handler(handler: object) -> bool:
     return package == "trio" and "open_signal_receiver" not in getattr(handler, "__qualname__", "")
 
 
+class StepMark(Protocol):
+    """A mark on the current task that lasts until that task next suspends."""
+
+    def set(self) -> None:
+        """Mark the current task."""
+
+    def is_set(self) -> bool:
+        """Return whether the current task was marked, and has not suspended since."""
+
+
+class _AsyncioStepMark:
+    """Cleared by a callback. asyncio runs callbacks in order, so that one precedes the task's next step."""
+
+    __slots__ = ("_loop", "_task")
+
+    def __init__(self, loop: Any) -> None:
+        self._loop = loop
+        self._task: object = None
+
+    def set(self) -> None:
+        self._task = asyncio_module().current_task(self._loop)
+        self._loop.call_soon(self._clear)
+
+    def is_set(self) -> bool:
+        return self._task is not None and self._task is asyncio_module().current_task(self._loop)
+
+    def _clear(self) -> None:
+        self._task = None
+
+
+class _TrioStepMark:
+    """Kept in ``custom_sleep_data``, which trio clears when it reschedules a task. A callback could run too late."""
+
+    __slots__ = ()
+
+    def set(self) -> None:
+        trio_module().lowlevel.current_task().custom_sleep_data = self
+
+    def is_set(self) -> bool:
+        return trio_module().lowlevel.current_task().custom_sleep_data is self
+
+
 class EventLoop:
     """One event loop, asyncio's or trio's, and its native primitives. See :func:`current_backend`."""
 
@@ -221,6 +263,7 @@ class EventLoop:
         "call_soon",
         "clock",
         "current_task",
+        "end_waited",
         "failures",
         "new_firm_wakeup",
         "new_scope",
@@ -238,6 +281,8 @@ class EventLoop:
         self.asyncio_task = partial(asyncio_module().current_task, loop) if _is_asyncio(loop) else None
         """Returns the current task. None on trio."""
         self.current_task: Callable[[], Any] = self.asyncio_task or trio_module().lowlevel.current_task
+        self.end_waited: StepMark = _TrioStepMark() if self._is_trio else _AsyncioStepMark(loop)
+        """Set once a task has waited to end a request; see :mod:`orbit_net._rpc.client.request_sender`."""
         self.failures: dict[int, int] = {}
         """The failures of each task since the loop last ran; see :mod:`orbit_net._base.aio.failing_loops`."""
         self.clock = clock(loop)

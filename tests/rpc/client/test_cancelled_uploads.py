@@ -1,7 +1,7 @@
 """A cancelled task does not end its request, so that a server never takes a partial upload for a whole one."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 import pytest
@@ -265,3 +265,69 @@ async def test_reply_neither_releases_a_cancelled_end_nor_is_lost_while_it_waits
         assert not stream._call.replay.ended
         assert [reply async for reply in stream] == [b"1"]
     assert store.committed == [[b"1"]]
+
+
+UPLOADS = 8
+
+
+async def begin_upload(stream):
+    await stream.send_message(b"1")
+    await stream.recv_message()
+    return stream
+
+
+async def test_loop_of_ends_reaches_every_call_while_finished_calls_leave_its_list():
+    async def upload(stub):
+        async with stub.chat() as stream:
+            streams.append(await begin_upload(stream))
+            assert await stream.recv_message() is None
+        streams.remove(stream)
+
+    store, streams = Acknowledging(), []
+    async with connected(store) as channel, anyio.create_task_group() as tasks:
+        for _ in range(UPLOADS):
+            tasks.start_soon(upload, EchoStub(channel))
+        await until(lambda: len(streams) == UPLOADS)
+        for stream in streams:
+            await stream.end()
+        tasks.cancel_scope.deadline = anyio.current_time() + 1  # a call that was skipped never ends
+    assert len(store.committed) == UPLOADS
+
+
+@pytest.mark.parametrize("when", ["before the loop", "during the first end"])
+async def test_loop_of_ends_in_a_cancelled_task_commits_nothing(when):
+    async def cancel():
+        scope.cancel()
+
+    store = Acknowledging()
+    async with connected(store) as channel, anyio.create_task_group() as tasks:
+        with anyio.CancelScope() as scope:
+            async with AsyncExitStack() as blocks:
+                streams = [await blocks.enter_async_context(EchoStub(channel).chat()) for _ in range(UPLOADS)]
+                for stream in streams:
+                    await begin_upload(stream)
+                if when == "before the loop":
+                    scope.cancel()
+                else:
+                    tasks.start_soon(cancel)
+                for stream in streams:
+                    await stream.end()
+    assert store.committed == []
+
+
+async def test_end_waits_for_a_cancellation_again_once_its_task_has_suspended():
+    async def cancel(scope):
+        scope.cancel()
+
+    store, rounds = Acknowledging(), 10  # trio shuffles its tasks
+    async with connected(store) as channel, anyio.create_task_group() as tasks:
+        for _ in range(rounds):
+            async with EchoStub(channel).chat() as complete:
+                with anyio.CancelScope() as scope:
+                    async with EchoStub(channel).chat() as partial:
+                        await begin_upload(partial)
+                        await complete.end()
+                        await anyio.lowlevel.checkpoint()
+                        tasks.start_soon(cancel, scope)
+                        await partial.end()
+    assert store.committed == [[]] * rounds
