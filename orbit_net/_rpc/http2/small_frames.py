@@ -2,12 +2,17 @@
 
 Rust's h2, and so hyper and tonic, charges each unread DATA frame what its payload lacks of 256 bytes. Padding does not
 help. When the sum exceeds half of its connection window, it ends the connection with ``too_many_data_frames``. With a
-window of 64 KiB, that takes only 145 frames of 29 bytes.
+window of 64 KiB, that takes only 145 frames of 29 bytes. In h2 0.4.16 to 0.4.18 the limit is 25,600 whatever the
+window, so the budget protects those versions only if their window is small.
 
 A sender sees neither which library its peer uses nor what the peer has read, so it estimates that sum for every peer.
 Within the budget, a message is written at once. Beyond it, the message stays queued until the event loop next runs, and
 shares a frame with those that follow. Nothing waits for a timer, so a sender that awaits between its messages still
 sends a frame for each, and can overrun its peer.
+
+A message after a pause is exempt, because its sender may block next. A busy stream would hide the pauses of the others
+on its connection, so a stream's own pause counts too. Those exemptions come from a small reserve: otherwise many
+streams that take turns would get a frame for each message.
 """
 
 from __future__ import annotations
@@ -26,12 +31,16 @@ _REFILL_TIME: Final = 60.0
 """Seconds in which the budget refills without credit, which may be rare. A fast refill overruns a peer that lags."""
 _PAUSE: Final = 0.01
 """Seconds without a small message after which the next one is free: its sender may be blocking between messages."""
+_RESERVE: Final = 8
+"""Frames beyond the budget for streams that have paused on a busy connection. They fit in the rest of h2's half."""
+_RESERVE_INTERVAL: Final = _PAUSE
+"""Seconds in which the reserve regains a frame, so that it adds no more frames than the connection's pauses can."""
 
 
 class SmallFrameBudget:
     """Estimates the peer's charge for the unread small frames of one connection."""
 
-    __slots__ = ("_budget", "_charge", "_last_at", "_peak_window", "_smallest")
+    __slots__ = ("_budget", "_charge", "_last_at", "_peak_window", "_reserve", "_reserve_used_at", "_smallest")
 
     def __init__(self) -> None:
         self._budget = DEFAULT_WINDOW * _WINDOW_SHARE - _FULL_SIZE
@@ -39,6 +48,8 @@ class SmallFrameBudget:
         self._charge = 0.0
         self._last_at = 0.0
         self._peak_window = DEFAULT_WINDOW
+        self._reserve: float = _RESERVE
+        self._reserve_used_at = 0.0
         self._smallest = _FULL_SIZE - 1
 
     def spend(self, size: int, now: float) -> bool:
@@ -56,6 +67,18 @@ class SmallFrameBudget:
         self._charge = charge + (_FULL_SIZE - size)
         if size < self._smallest:
             self._smallest = size
+        return True
+
+    def spend_reserve(self, pause: float, now: float) -> bool:
+        """Return whether a message beyond the budget still gets a frame. ``pause``: seconds since its stream's last."""
+        if pause < _PAUSE:
+            return False
+        regained = (now - self._reserve_used_at) / _RESERVE_INTERVAL
+        reserve = min(self._reserve + regained, _RESERVE)
+        if reserve < 1:
+            return False
+        self._reserve = reserve - 1
+        self._reserve_used_at = now
         return True
 
     def on_credit(self, window: int) -> None:

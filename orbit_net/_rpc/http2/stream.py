@@ -89,6 +89,7 @@ class H2Stream:
         released: The application has finished with the stream, which is removed once it is closed.
         answered: We have sent DATA on it.
         opened_at: When a server read the request; ``timeout`` is its grpc-timeout.
+        sent_at: When the program last sent a streamed message on it, in stopwatch time.
         bodiless: The response headers, until a body follows them.
     """
 
@@ -114,6 +115,7 @@ class H2Stream:
         "released",
         "send_phase",
         "send_window",
+        "sent_at",
         "tail",
         "timeout",
         "unread",
@@ -136,6 +138,7 @@ class H2Stream:
         self.answered = False
         self.released = False
         self.opened_at = 0.0
+        self.sent_at = 0.0
         self.timeout: float | None = None
         self.bodiless: HeaderBlock | None = None
         self.deframer = Deframer(message_limit)

@@ -26,6 +26,18 @@ def test_spent_budget_holds_back_neither_a_large_message_nor_one_after_a_pause()
     assert all(budget.spend(29, 1.0 + 0.02 * step) for step in range(1, 1_000))
 
 
+def test_reserve_is_only_for_a_stream_that_has_paused():
+    budget = SmallFrameBudget()
+    assert not budget.spend_reserve(0.009, 1.0)
+    assert budget.spend_reserve(0.011, 1.0)
+
+
+def test_reserve_has_eight_frames_and_regains_100_a_second():
+    budget = SmallFrameBudget()
+    granted = [sum(budget.spend_reserve(1.0, now) for _ in range(100)) for now in (1.0, 1.005, 1.035, 3_600.0)]
+    assert granted == [8, 0, 3, 8]
+
+
 def test_credit_refunds_only_the_frames_that_must_have_been_read():
     budget = SmallFrameBudget()
     whole = burst(budget, 1.0)

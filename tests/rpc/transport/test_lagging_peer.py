@@ -4,7 +4,7 @@ The peers use TCP, since only a socket is written inline. ``tests/interop/test_t
 """
 
 import logging
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 import pytest
@@ -139,6 +139,37 @@ async def test_burst_of_5000_is_written_at_once_to_a_peer_with_our_windows():
                 assert outbox.data_size == 0
 
         assert await stub.sum(ones()) == b"5000"
+
+
+async def test_eight_streams_that_have_paused_write_at_once_beside_a_ticker(monkeypatch):
+    async def read_without_returning_credit(socket):
+        async with socket:
+            peer = RawPeer(socket)
+            await peer.accept()
+            await peer.until_closed()
+
+    now = 1.0
+    monkeypatch.setattr("orbit_net._base.observe.topics.stopwatch.now", lambda: now)
+    async with await anyio.create_tcp_listener(local_host="127.0.0.1") as listener, anyio.create_task_group() as tasks:
+        tasks.start_soon(listener.serve, read_without_returning_credit)
+        target = f"127.0.0.1:{listener.extra(SocketAttribute.local_port)}"
+        async with Channel(target, codec=RawCodec()) as channel, AsyncExitStack() as blocks:
+            # So many, because the writer also writes at once when half of its streams have output.
+            ticker, *quiet = [await blocks.enter_async_context(EchoStub(channel).chat()) for _ in range(30)]
+            for call in (ticker, *quiet):
+                await call.send_message(b"first")
+            outbox = channel.subchannel.connection.wire.outbox
+            for row in rows(200):
+                now += 0.002
+                await ticker.send_message(row)
+            assert outbox.data_size  # the ticker has spent the budget
+
+            is_written = []
+            for call in (quiet[0], *quiet[:9]):  # the first one sends again without a pause
+                await call.send_message(b"started")
+                is_written.append(not outbox.data_size)
+            assert is_written == [True, False, *[True] * 7, False]
+        tasks.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize(("count", "excused"), [(20, 20), (300, 100)])
