@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net.errors import RpcError
+from orbit_net.errors import CallReset, RpcError
 from orbit_net.server import current_call
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor
@@ -51,6 +51,7 @@ class News(Echo):
 async def followed(news):
     shown = []
     names = {**globals(), "tokens": Tokens(), "show": shown.append, "random": random.Random(1), "NewsStub": None}
+    names["CallReset"] = CallReset
     names["Topic"] = lambda after: b"%d" % after
     for page in (Path(__file__).parents[2] / "docs/grpc").glob("*.md"):
         for code in re.findall(
@@ -69,3 +70,12 @@ async def test_subscriber_survives_tokens_that_expire_before_a_stream_during_one
 
 async def test_subscriber_stops_when_new_tokens_are_rejected_too():
     assert await followed(News(-1, [1])) == ([], Status.UNAUTHENTICATED)
+
+
+async def test_subscriber_stops_at_a_status_of_internal():
+    class Broken(Echo):
+        async def count(self, request):
+            yield b"1"
+            current_call().abort(Status.INTERNAL, "a bug")
+
+    assert await followed(Broken()) == ([1], Status.INTERNAL)

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import itertools
 import os
-import shutil
-import signal
-import subprocess
 from collections import Counter
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 
 import anyio
 import pytest
@@ -20,15 +17,10 @@ from orbit_net.status import Status
 from support.certificates import Site
 from support.echo import Echo, EchoStub, RawCodec
 from support.etcd_server import free_ports
+from support.nginx import needs_nginx, nginx
 from support.settle import until
 
-NGINX = shutil.which("nginx", path="/usr/sbin:/usr/bin:/usr/local/sbin:/usr/local/bin")
-
-pytestmark = [
-    pytest.mark.anyio,
-    pytest.mark.stress,
-    pytest.mark.skipif(NGINX is None, reason="nginx is not installed: apt-get install nginx-light"),
-]
+pytestmark = [pytest.mark.anyio, pytest.mark.stress, needs_nginx]
 
 RELOADS = int(os.environ.get("RELOADS", "20"))
 CALLERS = 4
@@ -78,31 +70,6 @@ class Counting(Echo):
         return name
 
 
-@asynccontextmanager
-async def nginx(root, **values):
-    """Yield a function that reloads nginx, and returns when the old workers have started to shut down."""
-
-    async def logged(text, count):
-        while log.read_text().count(text) < count:
-            assert process.poll() is None, log.read_text()
-            await anyio.sleep(0.01)
-
-    async def reload():
-        before = log.read_text().count("gracefully shutting down")
-        process.send_signal(signal.SIGHUP)
-        await logged("gracefully shutting down", before + 2)
-
-    config, log = root / "nginx.conf", root / "error.log"
-    config.write_text(CONFIG.format(root=root, **values))
-    log.touch()
-    with subprocess.Popen([NGINX, "-p", root, "-e", log, "-c", config], stderr=subprocess.DEVNULL) as process:
-        try:
-            await logged("start worker process ", 2)
-            yield reload
-        finally:
-            process.terminate()
-
-
 def channels(version, site, ports):
     """Yield a name and a channel for each protocol, with and without TLS."""
     for name, secure in itertools.product(["grpc"] * (version == "2") + ["grpc-web", "connect"], (False, True)):
@@ -132,7 +99,7 @@ async def load_with_reloads(version, root):
     async with AsyncExitStack() as stack:
         server = await stack.enter_async_context(Server([service], codec=RawCodec(), web=True))
         [upstream] = await server.listen("127.0.0.1:0")
-        reload = await stack.enter_async_context(nginx(root, upstream=upstream, **ports))
+        reload = await stack.enter_async_context(nginx(root, CONFIG, upstream=upstream, **ports))
         stubs = {kind: EchoStub(await stack.enter_async_context(one)) for kind, one in channels(version, site, ports)}
         async with anyio.create_task_group() as tasks:
             for (kind, stub), _ in itertools.product(stubs.items(), range(CALLERS)):

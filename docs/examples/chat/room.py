@@ -15,7 +15,7 @@ import anyio
 from generated.chat import Line, Position, Post
 from generated.chat.services import ChatBase, ChatStub
 from orbit_net.client import Channel
-from orbit_net.errors import RpcError
+from orbit_net.errors import CallReset, RpcError
 from orbit_net.server import Server, ServerStream, current_call
 from orbit_net.status import Status
 
@@ -71,7 +71,8 @@ async def follow(stub: ChatStub, name: str) -> AsyncGenerator[Line, None]:
                     after = line.number
                     yield line
         except RpcError as error:
-            if error.status not in (Status.UNAVAILABLE, Status.RESOURCE_EXHAUSTED):
+            is_transient = error.status in (Status.UNAVAILABLE, Status.RESOURCE_EXHAUSTED)
+            if not (is_transient or isinstance(error, CallReset)):  # a proxy resets a quiet stream
                 raise
             print(f"{name}: {error.status.name}, resuming after line {after}")
         await anyio.sleep(0.1)  # with many clients, use exponential backoff with jitter
