@@ -195,9 +195,10 @@ class EventDispatcher:
         calm = error_code == ErrorCodes.ENHANCE_YOUR_CALM
         if calm and debug == TOO_MANY_DATA_FRAMES:
             error = TooManyDataFrames(
-                "the peer ended the connection with ENHANCE_YOUR_CALM: too_many_data_frames (it had too many small "
-                "messages unread; send fewer and larger ones, or give the peer a larger connection window: in tonic, "
-                "initial_connection_window_size without http2_adaptive_window)"
+                "the peer ended the connection with ENHANCE_YOUR_CALM: too_many_data_frames (first upgrade the peer's "
+                "h2 crate to 0.4.20 or later, whose limit follows its window. The peer had too many small messages "
+                "unread; send fewer and larger ones, or after that upgrade give the peer a larger connection window: "
+                "in tonic, initial_connection_window_size without http2_adaptive_window)"
             )
         elif error_code != ErrorCodes.NO_ERROR:
             text = debug[:128].decode("utf-8", "replace")

@@ -207,6 +207,7 @@ async def test_call_that_has_overrun_its_server_fails_with_the_cause_and_a_remed
         with pytest.raises(RpcError, match=r"too_many_data_frames .*small messages unread; send fewer") as caught:
             await stub.sum(rows(1))
     assert caught.value.status is Status.UNAVAILABLE
+    assert "first upgrade the peer's h2 crate to 0.4.20" in caught.value.message
 
 
 @pytest.mark.parametrize(("debug", "warnings"), [(b"too_many_data_frames", 1), (b"too_many_resets", 0)])
