@@ -17,19 +17,24 @@ Two more modules handle the output folder: ``sharing`` preserves what other runs
 writes the files.
 """
 
-from orbit_net.compiler.build import compile_protos
-from orbit_net.compiler.errors import CompileError
-from orbit_net.compiler.importer import load_protos
-from orbit_net.compiler.output import (
-    changed_files,
-    differences,
-    files_losing_messages,
-    leftovers,
-    losses,
-    stale_files,
-    write,
-)
-from orbit_net.compiler.plugin import generate
+from orbit_net._base.extras import install_command as _install_command
+
+try:
+    from orbit_net.compiler.build import compile_protos
+    from orbit_net.compiler.errors import CompileError
+    from orbit_net.compiler.importer import load_protos
+    from orbit_net.compiler.output import (
+        changed_files,
+        differences,
+        files_losing_messages,
+        leftovers,
+        losses,
+        stale_files,
+        write,
+    )
+    from orbit_net.compiler.plugin import generate
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(f"{error.name} is missing: {_install_command('compiler')}", name=error.name) from None
 
 __all__ = [
     "CompileError",

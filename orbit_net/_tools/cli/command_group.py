@@ -11,6 +11,7 @@ from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
 import orbit_net
+from orbit_net._base.extras import install_command
 from orbit_net._tools.cli.application import COMMANDS, with_double_dashes
 from orbit_net._tools.cli.failure import CommandError, report
 from orbit_net._tools.cli.parameters import flat, help_text
@@ -79,7 +80,10 @@ class _Command(TyperCommand):
 @cache
 def _loaded(name: str) -> Any:
     """Import a command's module and build its command."""
-    module = import_module(COMMANDS[name].module)
+    try:
+        module = import_module(COMMANDS[name].module)
+    except ModuleNotFoundError as error:  # typer can be installed without the rest of the extra
+        raise CommandError(f"the command {name} needs {error.name}: {install_command('cli')}", 1) from None
     app: typer.Typer | None = getattr(module, "app", None)
     if app is not None:
         app.rich_markup_mode = None

@@ -84,6 +84,18 @@ def test_without_typer_help_works_and_other_commands_say_what_to_install():
         assert re.fullmatch(rf"orbit-net {name}: typer .*pip install .*\[cli\].*\n", done.stderr)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "missing"),
+    [("call", "google.rpc"), ("list", "google.protobuf"), ("bench", "rich"), ("status", "rich")],
+)
+def test_command_without_another_package_of_the_extra_says_what_to_install(name, missing):
+    command = [sys.executable, "-c", WITHOUT.replace("typer", missing), name]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert re.fullmatch(rf"orbit-net: the command {name} needs {missing}.*pip install .*\[cli\].*\n", done.stderr)
+
+
 def test_dataclass_parameter_expands_into_command_line_options(command, capsys):
     def run(target: str, connection: ConnectionOptions, *, much: int = 1) -> int:
         """Try it.
