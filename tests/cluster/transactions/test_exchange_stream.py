@@ -26,6 +26,7 @@ from orbit_net.transactions import (
     Acknowledge,
     Commit,
     GrpcTransactionMessageSender,
+    ParticipantConfig,
     Prepare,
     StateKind,
     TransactionId,
@@ -333,3 +334,29 @@ async def test_transfers_apply_exactly_once_when_2pc_message_streams_are_cut():
         await until(lambda: not node.coordinator.under_way)
         assert sum(100 - cluster.balance("b", name) for name in names) == moved
         assert sum(cluster.balance("c", name) - 100 for name in names) == moved
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_snapshot_whose_response_is_too_large_for_the_stream_waits_for_a_locked_actor():
+    class Page:
+        def initial(self, actor):
+            return "x" * 5_000
+
+        def apply(self, state, operation):
+            return state
+
+    async def unlock():
+        await anyio.sleep(5)
+        await there.participants.abort(pages[0], holder, "done")
+
+    pages = [AddressableReference("Page", StringKey(key)) for key in "xy"]
+    async with bank("a", "b", participant_config=ParticipantConfig(lock_timeout=0.5)) as nodes:
+        here, there = nodes.nodes.values()
+        there.register("Page", Page())
+        here.sender.resolver.add(NodeInfo(there.node_id, "b", 1, NodeCapabilities(("Page",))))
+        await opened(here.sender, there.node_id)
+        holder = TransactionId.new(here.node_id)
+        await there.participants.prepare(pages[0], holder, [TransactionOperation("1", pages[0], "edit")])
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(unlock)
+            assert await here.coordinator.snapshot(pages, within=15) == dict.fromkeys(pages, "x" * 5_000)

@@ -208,6 +208,25 @@ def test_2pc_participant_votes_a_retryable_no_if_the_transaction_read_stale_stat
     assert core.state(A) == {"balance": 60}
 
 
+@pytest.mark.parametrize("cause", ["stale read", "full queue", "lock timeout", "refusal"])
+def test_repeated_prepare_gets_the_same_no_vote_also_after_an_abort(cause):
+    core = ParticipantCore(HERE, replace(CONFIG, lock_timeout=0.5, max_waiting=1), {"Account": Account()})
+    identity = id_at(tried=1)
+    operation = TransactionOperation("1", A, "add", -500)
+    if cause == "stale read":
+        operation = reading("1", A, '{"balance":1}')
+    if cause in ("full queue", "lock timeout"):
+        prepare(core, id_at())
+    if cause == "full queue":
+        prepare(core, id_at(tried=2))
+    effects = core.prepare(A, identity, [operation], 0.0)
+    first = said(core.tick(0.5) if cause == "lock timeout" else effects).vote
+    assert (first.kind, first.retryable) == (VoteKind.NO, cause != "refusal")
+    assert said(core.prepare(A, identity, [operation], 0.5)).vote == first
+    core.abort(A, identity, "vetoed", 0.5)
+    assert said(core.prepare(A, identity, [operation], 0.5)).vote == first
+
+
 def test_in_doubt_reader_keeps_its_shared_lock_after_a_restart():
     core, identity = made(), id_at()
     [vote] = read(core, identity).records

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import OrderedDict
 from enum import Enum
 from itertools import count
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.messages import TransactionVote
 from orbit_net._cluster.transactions.core.records import Pruned
 
 if TYPE_CHECKING:
@@ -43,6 +44,13 @@ class ParticipantState(Enum):
     PAST = "over"
 
 
+class _Abort(NamedTuple):
+    """The cause of an abort, from which a no vote is repeated."""
+
+    reason: str
+    retryable: bool
+
+
 class History:
     """The committed and aborted transactions of each actor.
 
@@ -54,7 +62,7 @@ class History:
         self._remembered = remembered
         self._applied: dict[NodeId, OrderedDict[Name, int]] = {}
         self._order = count()
-        self._aborted: OrderedDict[Name, str] = OrderedDict()
+        self._aborted: OrderedDict[Name, _Abort] = OrderedDict()
         self._horizons: dict[tuple[NodeId, int], int] = {}
         self._index = ActorIndex()
 
@@ -91,17 +99,21 @@ class History:
         """Return the actors on which a transaction has finished."""
         return self._index.find(transaction_id)
 
-    def reason(self, name: Name) -> str:
-        """Return the human-readable reason for an abort."""
-        return self._aborted.get(name, "the transaction is older than this participant's history")
+    def no_vote(self, name: Name) -> TransactionVote:
+        """Return the vote on a transaction that is ABORTED or PAST. It repeats an earlier no vote."""
+        abort = self._aborted.get(name)
+        if abort is None:
+            # Another attempt gets a new number, which is above the horizon.
+            return TransactionVote.no("the transaction is older than this participant's history", retryable=True)
+        return TransactionVote.no(abort.reason, retryable=abort.retryable)
 
-    def abort(self, name: Name, reason: str) -> None:
-        """Record an abort, evicting the oldest if necessary."""
+    def abort(self, name: Name, reason: str, *, retryable: bool = False) -> None:
+        """Record an abort, evicting the oldest if necessary. ``retryable`` is that of the no vote that caused it."""
         if len(getattr(name[0].key, "key", "")) > _MAX_LENGTH:
             return
         if name not in self._aborted:
             self._index.add(name)
-        self._aborted[name] = reason[:_MAX_LENGTH]
+        self._aborted[name] = _Abort(reason[:_MAX_LENGTH], retryable)
         if len(self._aborted) > _ABORTED:
             self._index.remove(self._aborted.popitem(last=False)[0])
 

@@ -260,8 +260,7 @@ class ParticipantCore:
         """
         actor = as_text(actor)
         name = (actor, transaction_id)
-        standing = self.standing(actor, transaction_id)
-        move = _MOVES[standing, _Order.PREPARE]
+        move = _MOVES[self.standing(actor, transaction_id), _Order.PREPARE]
         if not transaction_id.log_id and move is not _Move.SAY_NO and self._is_another_prepare(name, operations):
             reason = f"{actor} has had a Prepare of {transaction_id} with other operations: send them all in one"
             return Effects(after=(_vote(name, TransactionVote.no(reason)),))
@@ -271,9 +270,7 @@ class ParticipantCore:
             case _Move.SAY_YES:
                 return Effects(after=(self._yes(name, operations),))
             case _:
-                # Another attempt gets a new number, which is above the horizon.
-                vote = TransactionVote.no(self._history.reason(name), retryable=standing is ParticipantState.PAST)
-                return Effects(after=(_vote(name, vote),))
+                return Effects(after=(_vote(name, self._history.no_vote(name)),))
 
     def _is_another_prepare(self, name: Name, operations: Sequence[TransactionOperation]) -> bool:
         """Return whether a Prepare has an operation that the first one lacked. A yes would drop that."""
@@ -355,7 +352,7 @@ class ParticipantCore:
                 return self._refuse(name, f"{name[0]} is locked by {self._locks.holder(name[0])}", retryable=True)
 
     def _refuse(self, name: Name, reason: str, *, retryable: bool = False) -> ParticipantEffects:
-        self._history.abort(name, reason)
+        self._history.abort(name, reason, retryable=retryable)
         return Effects(after=(_vote(name, TransactionVote.no(reason, retryable=retryable)),))
 
     def _vote_on(self, claim: Claim, now: float) -> ParticipantEffects:
