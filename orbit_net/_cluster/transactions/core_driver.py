@@ -88,6 +88,7 @@ class CoreDriver(Generic[Record]):
             raise
         start_shared(self.tasks, self._journal.run)
         start_shared(self.tasks, self._journal.shorten)
+        start_shared(self.tasks, self._journal.flush_lazy)
         start_shared(self.tasks, self._alarm.run)
         self._open = True
         return stored

@@ -48,7 +48,7 @@ class Effects(Generic[Record]):
 
     Records are persisted in the order in which the core returned them. Effects without records also wait until the
     earlier records are durable. So the core can continue as if its records were durable already. ``lazy`` records keep
-    their order but may be written later; losing one costs only a query or a resend.
+    their order but may be written a little later; losing one costs only a query or a resend.
     """
 
     now: tuple[Outgoing, ...] = ()

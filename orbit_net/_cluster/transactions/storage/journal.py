@@ -16,13 +16,13 @@ from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.aio.writer_thread import WriterThread
 from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
+from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.storage.disk import is_built_in_write
+from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
-
-    from orbit_net._cluster.transactions.core.effects import Effects
 
 
 Record = TypeVar("Record")
@@ -31,6 +31,12 @@ _log = logging.getLogger("orbit_net.transactions")
 
 _LAZY: Final = 256
 """Maximum lazy records to buffer before they are written on their own."""
+_LAZY_INTERVAL: Final = 1.0
+"""Seconds without a write after which lazy records get their own, so they wait at most twice as long.
+
+Without a limit, a crash after idle days would resend a Commit that its participant no longer recognises. A log that is
+written more often than this needs no additional sync.
+"""
 
 
 class Log(Protocol):
@@ -94,6 +100,7 @@ class Journal(Generic[Record]):
         self._closed = False
         self._work = LoneSignal()
         self._grown = LoneSignal()
+        self._buffered = LoneSignal()
         self._waiting: dict[anyio.Event, None] = {}  # woken in insertion order
 
     async def load(self) -> Any:
@@ -113,7 +120,9 @@ class Journal(Generic[Record]):
         # Buffered lazy records go first, to keep the order of the records.
         if records and self._lazy:
             records, self._lazy = (*self._lazy, *records), []
-        self._lazy.extend(effects.lazy)
+        if effects.lazy:
+            self._lazy.extend(effects.lazy)
+            self._buffered.set()
         if len(self._lazy) > _LAZY:
             records, self._lazy = (*records, *self._lazy), []
         # Nothing to write and nothing to wait for.
@@ -195,6 +204,19 @@ class Journal(Generic[Record]):
         if is_built_in_write(self._log.write):
             return self._thread.complete(write)
         return run_to_completion(raised_by, write)
+
+    async def flush_lazy(self) -> None:
+        """Write the lazy records that no later write has included. Sets no timer while there are none."""
+        if type(self._log) in (MemoryLog, MemoryVoteLog):  # a crash loses their records anyway
+            return
+        while self.failure is None:
+            while not self._lazy:
+                await self._buffered.wait()
+            buffer = self._lazy
+            await anyio.sleep(_LAZY_INTERVAL)
+            if self._lazy is buffer:  # each write replaces the list
+                self._lazy = []
+                self.submit(Effects(records=tuple(buffer)), lambda: None)
 
     async def shorten(self) -> None:
         """Run checkpoints when they are due, concurrently with :meth:`run`, so that they do not delay commits."""
