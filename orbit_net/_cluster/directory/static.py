@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
+from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._cluster.directory.placement import NO_WAIT, can_host, check_type_names, choose, why_no_host
@@ -104,7 +105,7 @@ class StaticNodeResolver:
         """Return the gRPC address of a listed node. Raises :class:`NodeNotFound`."""
         info = self._nodes.get(node_id)
         if info is None:
-            raise NodeNotFound(f"the node {node_id} is not among the {len(self._nodes)} listed nodes")
+            await _fail(NodeNotFound(f"the node {node_id} is not among the {len(self._nodes)} listed nodes"))
         return info.target
 
     async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
@@ -115,7 +116,7 @@ class StaticNodeResolver:
         """
         owner = self.cached_owner(reference)
         if owner is None:
-            raise self._nowhere(reference, why_no_host(reference, self._nodes.values()))
+            await _fail(self._nowhere(reference, why_no_host(reference, self._nodes.values())))
         return owner
 
     async def resolve_elsewhere(self, reference: AddressableReference, without: Collection[NodeId]) -> NodeId:
@@ -125,7 +126,7 @@ class StaticNodeResolver:
         """
         owner = choose(reference, [node for node in self._hosts(reference) if node not in without])
         if owner is None:
-            raise self._nowhere(reference, f"no other active node hosts the actor type of {reference}")
+            await _fail(self._nowhere(reference, f"no other active node hosts the actor type of {reference}"))
         self._pass_over(reference, frozenset(without))
         return owner
 
@@ -230,6 +231,15 @@ class StaticNodeResolver:
     def __repr__(self) -> str:
         active = sum(info.status is NodeStatus.ACTIVE for info in self._nodes.values())
         return f"<StaticNodeResolver of {len(self._nodes)} nodes, {active} active>"
+
+
+async def _fail(error: Exception) -> NoReturn:
+    """Raise the error of a lookup. A lookup never waits, so a loop of failing ones needs this checkpoint."""
+    await failure_checkpoint()
+    try:
+        raise error
+    finally:
+        del error  # avoids a reference cycle through the traceback
 
 
 def _as_active(info: NodeInfo) -> NodeInfo:

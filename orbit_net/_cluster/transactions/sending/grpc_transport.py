@@ -13,7 +13,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
+from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint, keeping_failures
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.lifecycle import Openable, opening
 from orbit_net._base.aio.tasks import TaskOwner
@@ -364,10 +364,11 @@ class GrpcTransactionMessageSender(Openable):
             if isinstance(message, Prepare):
                 internals.responses[message.transaction_id.id] = deliveries
             try:
-                if node is None:
-                    await self._lookup.with_owners(actors, limit.deadline, send_resolved)
-                else:
-                    await send_groups({node: wanted})
+                with keeping_failures():  # the exit of a task group may suspend without delivering a cancellation
+                    if node is None:
+                        await self._lookup.with_owners(actors, limit.deadline, send_resolved)
+                    else:
+                        await send_groups({node: wanted})
             finally:
                 if isinstance(message, Prepare):
                     internals.responses.pop(message.transaction_id.id, None)
