@@ -1,9 +1,15 @@
-"""Log compaction: takes snapshots of the local state machine and truncates the log (Raft §7)."""
+"""Log compaction: takes snapshots of the local state machine and truncates the log (Raft §7).
+
+A follower may receive a snapshot from the leader while it takes an older one of its own. If the older one were stored
+last, the storage would lack the entries between the two. A storage need not prevent that. The compactor abandons its
+snapshot instead, and the leader's is written only once the storage's ``compact`` has returned.
+"""
 
 from __future__ import annotations
 
 import logging
 from dataclasses import replace
+from threading import Lock
 from typing import TYPE_CHECKING, Final
 
 from anyio import from_thread
@@ -68,6 +74,8 @@ class Compactor:
         """Set if the transport cannot carry snapshots, so that any member may need any entry."""
         self._has_warned = False
         self._work = Signal()
+        self.storing = Lock()
+        """Held while a snapshot is written to the storage, be it a local one or the leader's."""
 
     def look(self) -> None:
         """Start a snapshot of the current state if one is due. Does not block."""
@@ -143,7 +151,7 @@ class Compactor:
             return _NotTaken()
         if self._storage.blocking:
             drawn = replace(snapshot, data=self._draw_from_thread(reader))
-            return await run_to_completion(raised_by, lambda: self._storage.compact(drawn, first))
+            return await run_to_completion(raised_by, lambda: self._write(drawn, first))
         data = []
         try:
             while (piece := self._draw(reader)) is not None:
@@ -151,11 +159,22 @@ class Compactor:
                 await checkpoint()
         except _NotTaken as error:
             return error
-        return raised_by(lambda: self._storage.compact(replace(snapshot, data=data), first))
+        return raised_by(lambda: self._write(replace(snapshot, data=data), first))
+
+    def _write(self, snapshot: Snapshot, first: int) -> None:
+        """Pass a snapshot to the storage, on a worker thread if that blocks. Raises :class:`_NotTaken`."""
+        with self.storing:
+            if self._is_superseded(snapshot.index):
+                raise _NotTaken
+            self._storage.compact(snapshot, first)
+
+    def _is_superseded(self, index: int) -> bool:
+        """Return whether a snapshot from the leader covers ``index``. The core has it before its write starts."""
+        return self._core.log.snapshot.index >= index
 
     def _draw(self, reader: SnapshotReader) -> bytes | None:
         """Return the next piece, or None at the end. Raises :class:`_NotTaken`."""
-        if self.stopped:
+        if self.stopped or self._is_superseded(reader.index):
             raise _NotTaken
         try:
             piece = next(reader, None)

@@ -444,7 +444,11 @@ class Driver:
             self._reporting().logged(ready.entries)
 
         def write() -> None:
-            persist(self._storage, ready.hard_state, ready.snapshot, ready.entries)
+            if ready.snapshot is None:
+                persist(self._storage, ready.hard_state, None, ready.entries)
+                return
+            with self._compactor.storing:
+                persist(self._storage, ready.hard_state, ready.snapshot, ready.entries)
 
         def written() -> None:
             if observed.raft is not None:

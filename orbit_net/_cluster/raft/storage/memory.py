@@ -37,7 +37,8 @@ class Storage(Protocol):
     - :meth:`load` raises :class:`StorageError` for corruption anywhere but in a torn final write.
 
     If ``blocking`` is true, the methods are called from worker threads: one at a time, except that :meth:`compact` may
-    run concurrently with the others.
+    run concurrently with the others. It never overlaps a :meth:`persist` with a snapshot, and never gets an older
+    snapshot than the stored one.
     """
 
     blocking: bool
