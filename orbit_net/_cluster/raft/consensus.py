@@ -45,6 +45,7 @@ from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, Reply
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
 from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental, why_unusable
 from orbit_net._cluster.raft.storage.encoding import readable
+from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
@@ -70,6 +71,8 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.raft")
 
+_GAP_ADVICE: Final = "To recover it from the other nodes, start this node with an empty storage and cluster_nodes=[]"
+
 
 def recover(
     node: str, first: Membership, storage: Storage, machine: AnyStateMachine, *, config: CoreConfig, random: Random
@@ -79,6 +82,7 @@ def recover(
     ``first`` is the initial membership, used only if the storage has none. Raises :class:`StorageError`.
     """
     stored = storage.load()
+    check_no_gap(stored, where=storage, advice=_GAP_ADVICE)
     snapshot, hard_state = stored.snapshot, stored.hard_state
     if stored.empty:
         # The node may be an existing member that has lost its disk. The other members' responses will show.

@@ -23,6 +23,7 @@ from orbit_net._cluster.raft.storage.encoding import (
     encode_membership,
 )
 from orbit_net._cluster.raft.storage.format1 import find_originals, is_format1, read_format1
+from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import Recovered
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.directory import LogDirectory
@@ -42,9 +43,9 @@ if TYPE_CHECKING:
 _logger: Final = logging.getLogger("orbit_net.raft")
 
 _ADVICE: Final = (
-    "To recover it from the other nodes, start this node with node.replace_damaged = true (or DurableStorage's "
-    "replace_damaged=True). Do not restore an older copy of the directory: it lacks votes and entries, which can make "
-    "the cluster lose committed data"
+    "To recover it from the other nodes, start this node with node.replace_damaged = true and all members in [peers] "
+    "(or with DurableStorage's replace_damaged=True and cluster_nodes=[]). Do not restore an older copy of the "
+    "directory: it lacks votes and entries, which can make the cluster lose committed data"
 )
 _MIGRATED_BATCH: Final = 256
 """Entries that a migration appends with one sync."""
@@ -174,7 +175,10 @@ class DurableStorage:
                     del entries[max(0, appended[0].index - entries[0].index) :]
                 entries += appended
                 self._batches.append((batch.number, appended[-1].index))
-        return self._recovered(snapshot, entries)
+        stored = self._recovered(snapshot, entries)
+        if snapshot.index:  # a program that uses the storage without a node may start its entries at any index
+            check_no_gap(stored, where=self.directory, advice=_ADVICE)
+        return stored
 
     def _recovered(self, snapshot: Snapshot, entries: Sequence[Entry]) -> Recovered:
         self.snapshot = snapshot

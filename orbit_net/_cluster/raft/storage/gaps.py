@@ -1,0 +1,32 @@
+"""The check that the entries of a loaded Raft log continue its snapshot."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net.errors import InternalError, StorageCorrupted
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.raft.storage.memory import Recovered
+
+
+class LogGap(StorageCorrupted, InternalError):
+    """A stored Raft log lacks the entries that follow its snapshot.
+
+    It is also an :class:`InternalError`, because programs written for releases up to 0.9.0 catch that.
+    """
+
+
+def check_no_gap(stored: Recovered, *, where: object, advice: str) -> None:
+    """Raise :class:`LogGap` if entries are missing between the snapshot and the first entry.
+
+    Its message names the storage ``where``, and ends with ``advice``. Its cause has the message without the advice.
+    """
+    if not stored.entries:
+        return
+    covered, first = stored.snapshot.index, stored.entries[0].index
+    if first > covered + 1:
+        damage = StorageCorrupted(
+            f"the Raft log in {where} has a gap: its snapshot ends at index {covered}, and its entries start at {first}"
+        )
+        raise LogGap(f"{damage}. {advice}") from damage
