@@ -7,6 +7,7 @@ from contextlib import suppress
 import anyio
 
 from orbit_net.errors import (
+    ClusterError,
     ConfigurationError,
     NetworkError,
     OrbitTimeout,
@@ -20,7 +21,15 @@ from support.simulation.violation import InvariantViolation
 
 __all__ = ["Clients"]
 
-_FAILURES = TransactionAborted, TransactionInDoubt, TransactionRefused, StorageError, NetworkError, OrbitTimeout
+_FAILURES = (
+    TransactionAborted,
+    TransactionInDoubt,
+    TransactionRefused,
+    StorageError,
+    NetworkError,
+    OrbitTimeout,
+    ClusterError,  # from the last attempt's read, in an outage of the resolver
+)
 """How a transaction may end for its owner: what it means is compared before."""
 
 
@@ -75,6 +84,8 @@ class Clients:
             if member.host.up and member.serving:  # else it has stopped meanwhile
                 raise
         except _FAILURES as error:
+            if isinstance(error, ClusterError) and not error.retryable:  # every actor exists
+                raise
             self._bank.world.say(f"{member.host.name}: {name} ends with", error)
         except TransactionError as error:
             raise InvariantViolation(f"{member.host.name}: {name} ends with {error!r}") from error

@@ -1,0 +1,49 @@
+"""A transactional read while the resolver fails."""
+
+import anyio
+import pytest
+
+from orbit_net.errors import ClusterError
+from support.by_hand import CHECKING, Resolver, running
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+
+def failing_resolver(error, seconds):
+    """Return a resolver whose lookups raise ``error`` for the next ``seconds``."""
+    resolver, end = Resolver(), anyio.current_time() + seconds
+
+    async def fail(subject):
+        if anyio.current_time() < end:
+            raise error
+
+    resolver.before = fail
+    return resolver
+
+
+async def withdraw_half(attempts):
+    async for attempt in attempts:
+        async with attempt as transaction:
+            balance = await transaction.read(CHECKING)
+            await transaction.add_operation(CHECKING, "add", -balance // 2)
+
+
+async def test_attempts_retry_a_read_until_the_resolvers_outage_ends():
+    async with running("b") as world:
+        app = await world.start("app", resolver=failing_resolver(ConnectionError, 5))
+        attempts = app.coordinator.attempts()
+        await withdraw_half(attempts)
+        assert attempts.number > 1
+        assert world.balance(CHECKING) == 50
+
+
+@pytest.mark.parametrize(("error", "is_outage"), [(ConnectionError, True), (KeyError, False)])
+async def test_failed_lookup_of_a_read_ends_in_cluster_error_and_is_retried_only_in_an_outage(error, is_outage):
+    async with running("b") as world:
+        app = await world.start("app", resolver=failing_resolver(error, 5))
+        attempts = app.coordinator.attempts(within=1)
+        with pytest.raises(ClusterError, match=error.__name__) as raised:
+            await withdraw_half(attempts)
+        assert raised.value.retryable == is_outage
+        assert (attempts.number > 1, attempts.over) == (is_outage, is_outage)
+        assert (world.balance(CHECKING), world.in_doubt(), app.coordinator.under_way) == (100, 0, 0)
