@@ -16,12 +16,14 @@ from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.backup import with_checksum
 from orbit_net._cluster.node.backup.file import BackupWriter, _parts, read_any_backup
 from orbit_net._cluster.node.backup.recovery import restore
+from orbit_net._cluster.raft.grpc_transport import address_tables
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Voted
 from orbit_net._cluster.wal import RecordLog
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.keyspace import KeyspaceServer, read_backup
-from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
+from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, NoKey, StringKey
 from orbit_net.node import NodeConfig
 from orbit_net.proto.etcdserverpb import LeaseTimeToLiveRequest, RangeRequest
 from orbit_net.proto.etcdserverpb.services import KvStub, LeaseStub
@@ -38,7 +40,15 @@ from orbit_net.raft import (
     ReplicatedKeyValue,
 )
 from orbit_net.server import Server
-from orbit_net.transactions import DiskLog, ParticipantConfig, Stored, TransactionConfig, TransactionId, TransactionNode
+from orbit_net.transactions import (
+    DiskLog,
+    ParticipantConfig,
+    Stored,
+    TransactionConfig,
+    TransactionId,
+    TransactionNode,
+    move_states,
+)
 from support import bank_node, stored_logs
 from support.releases import ALL_COMMITS
 from support.settle import until
@@ -53,6 +63,7 @@ RESEND, ASK = TransactionConfig(resend_initial=0.01), ParticipantConfig(ask_init
 SAME_CONTENT = ALL_COMMITS[1:]
 """Releases whose data sets hold the same values."""
 OLD_IDS = [TransactionId(each.id, NODE, each.created_at) for each in IDS]
+A, B, C = map(NodeId, "abc")
 
 
 def account(name, kind="Account"):
@@ -143,6 +154,16 @@ def test_raft_records_of_an_old_release_are_read_unchanged(tmp_path):
     assert entries == (Entry(1, 1), *stored_logs.ENTRIES)
 
 
+@pytest.mark.parametrize("stored_in", ["log", "snapshot"])
+async def test_founders_address_that_release_0_9_0_stored_as_a_hint_is_used(tmp_path, stored_in):
+    storage = DurableStorage(unpack("ce8556d1-marks", tmp_path) / "hints" / stored_in)
+    transport = GrpcRaftTransport(B, {})
+    async with RaftConsensus(B, [], state_machine=KeyValueStore(), storage=storage) as raft:
+        await raft.start(transport)
+        _, addresses = address_tables(transport)
+        assert addresses[str(A)] == "127.0.0.1:1"
+
+
 # --- transactions --------------------------------------------------------------------------------
 
 
@@ -213,6 +234,53 @@ def test_transaction_checkpoints_of_an_old_release_are_read_unchanged(tmp_path):
     votes = (Voted(KEYLESS, IDS[4], None), Voted(TEXT, IDS[6], "6"))
     applied = ((TEXT, IDS[1]), (TEXT, IDS[3]))
     assert read_votes(folder) == Stored({KEYLESS: "1", TEXT: "3"}, votes, applied, {(NODE, 77): 1})
+
+
+CUSTOMERS = {account(f"customer-{number}"): 100 + number for number in range(20)}
+
+
+def hosts(*nodes):
+    return StaticNodeResolver(NodeInfo(node, "127.0.0.1", 1, NodeCapabilities(("Account",))) for node in nodes)
+
+
+def strict_node(node_id, folder):
+    node = TransactionNode(node_id, hosts(A, B), directory=folder, strict_placement=True)
+    node.register("Account", Balance())
+    return node
+
+
+async def test_move_that_release_0_9_0_left_unfinished_stops_its_nodes_and_resumes(tmp_path):
+    """Node b has its copies, and a still has all of the originals."""
+    root = unpack("ce8556d1-marks", tmp_path) / "moving"
+    folders = {A: root / "a", B: root / "b"}
+    for node_id, folder in folders.items():
+        with pytest.raises(StorageError, match=r"move_states\(\) again"):
+            await strict_node(node_id, folder).open()
+    with pytest.raises(StorageError, match=str(B)):
+        await move_states({A: folders[A]}, hosts(A))
+
+    assert await move_states(folders, hosts(A, B), new=[B]) > 0
+    for node_id, folder in folders.items():
+        own = {actor: state for actor, state in CUSTOMERS.items() if hosts(A, B).cached_owner(actor) == node_id}
+        async with strict_node(node_id, folder) as node:
+            assert {actor: node.state(actor) for actor in own} == own
+
+
+async def test_states_that_release_0_9_0_pinned_to_a_node_are_not_moved(tmp_path):
+    root = unpack("ce8556d1-marks", tmp_path) / "pinned"
+    with pytest.raises(ConfigurationError, match=r"\.pinned\.json"):
+        await move_states({A: root / "a", B: root / "b"}, hosts(A, B), new=[B])
+    assert read_votes(root / "a").states == {actor: str(state) for actor, state in CUSTOMERS.items()}
+
+
+def test_names_of_prepared_transactions_are_read_and_written_as_in_release_0_9_0(tmp_path):
+    names = (unpack("ce8556d1-marks", tmp_path) / "names.txt").read_text("ascii").splitlines()
+    identity = TransactionId("00112233-4455-4677-8899-aabbccddeeff", C, 1_700_000_000_000, log_id=2**64 - 1, number=9)
+    for name, key in zip(names, [StringKey("o'h/=%é"), Int64Key(-7), NoKey()], strict=True):
+        found, participant = TransactionId.from_name(name)
+        assert astuple(found) == astuple(identity)
+        assert (participant.addressable_type, str(participant.key)) == ("Account", str(key))
+        assert identity.to_name(AddressableReference("Account", key)) == name
 
 
 # --- the key space and the node ------------------------------------------------------------------
