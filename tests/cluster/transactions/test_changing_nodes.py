@@ -11,11 +11,22 @@ import pytest
 
 from orbit_net import orbit_rs as orbit
 from orbit_net._cluster.transactions.core.records import Decided
+from orbit_net._cluster.transactions.participating import log_check
+from orbit_net._cluster.transactions.storage.hosts import read_hosts
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import ClusterError, ConfigurationError, StorageError, TransactionAborted, TransactionRefused
+from orbit_net.errors import (
+    ClusterError,
+    ConfigurationError,
+    NetworkError,
+    StorageError,
+    TransactionAborted,
+    TransactionRefused,
+)
 from orbit_net.server import Server
-from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryVoteLog, TransactionNode, move_states
+from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryVoteLog, TransactionNode, VoteKind, move_states
+from support.settle import until
+from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 
@@ -315,3 +326,195 @@ async def test_move_refuses_a_running_node_a_vote_in_doubt_and_an_undelivered_de
     log.write([Decided(decided, (ACCOUNTS[0],))])
     log.close()
     await is_refused(decided.id)
+
+
+# --- folders that are left out or mistyped ---
+
+
+async def record(root, name, resolver):
+    """Run a node until it has recorded the nodes of its resolver."""
+    async with node_in(root, name, resolver):
+        await until(lambda: len(read_hosts(root / name / "votes")) == len(resolver.nodes))
+
+
+async def add_c_with_a_typo(root):
+    await pay(root, "ab")
+    await move_states(folders(root, "ab") | {C: root / "typo"}, listing("abc"), new=[C])
+
+
+class Queries:
+    """Counts the calls of a node that sends no transactions, and lets them hang or fail."""
+
+    def __init__(self, action):
+        self.count = 0
+        self.action = action
+
+    async def __call__(self, call, proceed):
+        self.count += 1
+        await self.action()
+        await proceed(call)
+
+
+async def vote(node, account):
+    identity = orbit.TransactionId.generate(C)
+    participant = node.participants.find(account)
+    result = await participant.prepare(identity, [orbit.TransactionOperation("1", account, "pay", 0)], 30)
+    await participant.abort(identity, "only a test")
+    return result
+
+
+@pytest.mark.parametrize("wrap", [lambda resolver: resolver, TwoMethods], ids=["static", "own"])
+@pytest.mark.parametrize("accounts", [ACCOUNTS, placed_on(C, "abc")], ids=["all nodes", "only c"])
+async def test_move_refuses_to_leave_out_the_folder_of_a_removed_node(tmp_path, wrap, accounts):
+    await pay(tmp_path, "abc", accounts)
+    await record(tmp_path, "a", listing("abc"))
+    with pytest.raises(ConfigurationError, match="no entry for 'default:c'"):
+        await move_states(folders(tmp_path, "ab"), wrap(listing("ab")))
+    await move_states(folders(tmp_path, "abc"), wrap(listing("ab")))
+    assert await move_states(folders(tmp_path, "ab"), wrap(listing("ab"))) == 0
+    assert set(await balances(tmp_path, "ab", accounts)) == {0}
+
+
+async def test_host_that_is_added_at_run_time_is_recorded_and_outlasts_a_shorter_list(tmp_path):
+    resolver = listing("a")
+    async with node_in(tmp_path, "a", resolver):
+        for name in "bc":
+            resolver.add(entry(name))
+            await until(lambda: len(read_hosts(tmp_path / "a" / "votes")) == len(resolver.nodes))
+    async with node_in(tmp_path, "a", listing("ad")):
+        await until(lambda: "default:d" in read_hosts(tmp_path / "a" / "votes"))
+    assert len(read_hosts(tmp_path / "a" / "votes")) == 4
+
+
+async def test_node_without_a_folder_can_be_removed_after_the_record_is_deleted(tmp_path):
+    await record(tmp_path, "a", listing("ab"))
+    with pytest.raises(ConfigurationError, match=r"delete votes/\.hosts\.json"):
+        await move_states(folders(tmp_path, "a"), listing("a"))
+    (tmp_path / "a" / "votes" / ".hosts.json").unlink()
+    assert await move_states(folders(tmp_path, "a"), listing("a")) == 0
+
+
+@pytest.mark.parametrize("successors", ["", "c"])
+async def test_host_of_other_types_may_be_left_out_and_is_logged_if_they_are_still_hosted(tmp_path, caplog, successors):
+    def database(name):
+        return orbit.NodeInfo(orbit.NodeId(name), "127.0.0.1", 1, orbit.NodeCapabilities(("Orders",)))
+
+    await record(tmp_path, "a", StaticNodeResolver([entry("a"), database("b")]))
+    resolver = StaticNodeResolver([entry("a"), *map(database, successors)])
+    await move_states(folders(tmp_path, "a" + successors), resolver, new=list(map(orbit.NodeId, successors)))
+    assert ("former node 'default:b'" in caplog.text) == bool(successors)
+
+
+async def test_removed_node_can_return_after_other_moves(tmp_path):
+    await pay(tmp_path, "abc")
+    for old, new in [("abc", "ab"), ("ab", "a"), ("ac", "ac")]:
+        await move_states(folders(tmp_path, old), listing(new))
+    assert await balances(tmp_path, "ac") == [0] * 20
+
+
+@pytest.mark.parametrize("order", ["abc", "cab"])
+async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance(tmp_path, caplog, order):
+    await add_c_with_a_typo(tmp_path)
+    account = placed_on(C, "abc")[0]
+    async with cluster(tmp_path, order) as node:
+        for _ in range(3):  # the later attempts use the batching stream
+            with pytest.raises(TransactionAborted, match="into another folder") as aborted:
+                await node.coordinator.snapshot([account])
+            assert not aborted.value.retryable
+    [error] = errors(caplog)
+    assert "votes/.hosts.json" in error
+    shutil.rmtree(tmp_path / "c")
+    (tmp_path / "typo").rename(tmp_path / "c")
+    assert await balances(tmp_path, "abc") == [0] * 20
+
+
+async def test_node_with_the_wrong_folder_refuses_reads_and_a_strict_open(tmp_path):
+    await add_c_with_a_typo(tmp_path)
+    account = placed_on(C, "abc")[0]
+    async with cluster(tmp_path, "abc") as node:
+        with pytest.raises(TransactionRefused, match="into another folder"):
+            await node.participants.read(account)
+        with pytest.raises(TransactionRefused, match="into another folder"):
+            node.state(account)
+    with pytest.raises(ConfigurationError, match="into another folder"):
+        await balances(tmp_path, "abc")
+
+
+async def test_repeated_move_refuses_the_corrected_path_while_the_states_are_in_the_mistyped_one(tmp_path):
+    await add_c_with_a_typo(tmp_path)
+    for new in ([C], []):
+        with pytest.raises(ConfigurationError, match=r"states of default:c in .*typo"):
+            await move_states(folders(tmp_path, "abc"), listing("abc"), new=new)
+    with pytest.raises(ConfigurationError, match="no entry for 'default:c'"):
+        await move_states(folders(tmp_path, "ab"), listing("ab"))
+
+
+@pytest.mark.parametrize("remedy", ["move", "delete"])
+async def test_node_whose_folder_is_lost_can_start_again_from_the_initial_states(tmp_path, caplog, remedy):
+    await add_c_with_a_typo(tmp_path)
+    shutil.rmtree(tmp_path / "typo")
+    if remedy == "move":
+        await move_states(folders(tmp_path, "abc"), listing("abc"), new=[C])
+        assert "without those that the last move has left for default:c" in caplog.text
+    else:
+        for name in "ab":
+            (tmp_path / name / "votes" / ".hosts.json").unlink()
+    assert set(await balances(tmp_path, "abc", placed_on(C, "abc"))) == {100}
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+async def test_node_that_was_unreachable_is_asked_again_about_an_empty_log(tmp_path, monkeypatch, caplog, has_state):
+    monkeypatch.setattr(log_check, "_RETRY_INTERVAL", 0.0)
+
+    async def fail_if_down():
+        if is_down:
+            raise NetworkError("unreachable")
+
+    await add_c_with_a_typo(tmp_path)
+    account, is_down = placed_on(C, "abc")[0], True
+    async with cluster(tmp_path, "abc", interceptors=[Queries(fail_if_down)]) as node:
+        assert (await vote(node, account)).kind is VoteKind.YES
+        if has_state:
+            await write(node, [account])
+        is_down = False
+        if has_state:  # this vote only starts the queries
+            await vote(node, account)
+            await until(lambda: errors(caplog))
+        assert (await vote(node, account)).kind is VoteKind.NO
+
+
+@pytest.mark.parametrize("is_hung", [False, True])
+async def test_new_node_waits_for_each_other_node_once_and_asks_nothing_once_it_has_states(
+    tmp_path, monkeypatch, is_hung
+):
+    async def wait_if_hung():
+        if is_hung:
+            await anyio.sleep_forever()
+
+    queries = Queries(wait_if_hung)
+    monkeypatch.setattr(log_check, "_TIMEOUT", 0.05 if is_hung else HANG)
+    async with cluster(tmp_path, "abc", interceptors=[queries]) as node:
+        assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
+        await until(lambda: not node.participants._log_check._queries)
+        monkeypatch.setattr(log_check, "_TIMEOUT", HANG)
+        with anyio.fail_after(10):
+            assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
+        await write(node, placed_on(C, "abc"))
+    assert queries.count == (4 if is_hung else 2)
+    queries.count = 0
+    async with cluster(tmp_path, "abc", interceptors=[queries]) as node:
+        assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
+    assert not queries.count
+
+
+@pytest.mark.parametrize("content", ["", '{"format": 2, "value": {}}', '{"format": 1, "value": {"default:c": 7}}'])
+async def test_unreadable_record_of_hosts_stops_a_move_but_no_node_and_is_kept(tmp_path, caplog, content):
+    await pay(tmp_path, "a")
+    path = tmp_path / "a" / "votes" / ".hosts.json"
+    path.write_text(content)
+    async with cluster(tmp_path, "ab") as node:
+        assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
+        await until(lambda: "failed to record the listed nodes" in caplog.text)
+    with pytest.raises(StorageError, match=r"\.hosts\.json"):
+        await move_states(folders(tmp_path, "ab"), listing("ab"))
+    assert path.read_text() == content

@@ -28,6 +28,7 @@ from orbit_net._cluster.transactions.core.messages import (
     StateKind,
     StatusResponse,
     TransactionState,
+    TransactionVote,
     Vote,
 )
 from orbit_net._cluster.transactions.core.operations import converted_key
@@ -35,9 +36,10 @@ from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.participating.deletions import DeletionReview
 from orbit_net._cluster.transactions.participating.key_forms import KeyForms
+from orbit_net._cluster.transactions.participating.log_check import OTHER_LOG, LogCheck
 from orbit_net._cluster.transactions.sending.internals import ask_coordinator
 from orbit_net._cluster.transactions.sending.manual import UNDECIDED
-from orbit_net._cluster.transactions.storage.disk import DiskLog
+from orbit_net._cluster.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
 from orbit_net._cluster.transactions.storage.journal import check_log
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, as_text, find_id
@@ -56,7 +58,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
-    from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation, TransactionVote
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation
     from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
     from orbit_net._cluster.transactions.storage.log import VoteLog
     from orbit_net._cluster.transactions.transaction_id import TransactionId
@@ -231,6 +233,8 @@ class DurableParticipants(Openable):
             failed=lambda _: self._calls.end(),
         )
         self._key_forms = KeyForms(node_id, sender, self._driver.tasks)
+        core = self._core
+        self._log_check = LogCheck(node_id, sender, self._driver.tasks, lambda: bool(core._states))  # noqa: SLF001
         self._is_recovered = isinstance(self._log, MemoryVoteLog) and not self._log.writes  # nothing to recover
         self._warned: set[TransactionId] = set()
         self._calls = Replies()
@@ -262,6 +266,10 @@ class DurableParticipants(Openable):
             _log.info("%s recovered %d in-doubt votes from its log", self.node_id, len(stored.votes))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
         self._is_recovered = True
+        directory = local_directory(self._log)
+        if directory is not None and self._admission is None:  # an OrbitNode verifies its log itself
+            assert isinstance(self._log, DiskVoteLog)
+            self._log_check.start(directory, self._log.log_id)
         _emit_recovered(self.node_id, stored.votes)
         return self
 
@@ -286,6 +294,12 @@ class DurableParticipants(Openable):
                 f"the transaction participants of {self.node_id} have failed: {self.failure}"
             ) from self.failure
         raise ConfigurationError("the transaction participants are not open: use them inside 'async with'")
+
+    async def _verify_log(self) -> None:
+        """Raise :class:`ConfigurationError` if another node reports that this node's states are in another folder."""
+        await self._log_check.check_all(self._behaviours)
+        if self._log_check.refusal is not None:
+            raise ConfigurationError(self._log_check.refusal)
 
     # --- actors ----------------------------------------------------------------------------------
 
@@ -316,6 +330,8 @@ class DurableParticipants(Openable):
             )
         if self._admission is not None:
             self._admission.check_log()
+        if self._log_check.refusal is not None:
+            raise TransactionRefused(self._log_check.refusal)
         return self._core.state(reference)
 
     @checkpoint_failures
@@ -325,6 +341,11 @@ class DurableParticipants(Openable):
             await self._admission.wait_verified()
             self._admission.check_read(actor)
         self._check()
+        if self._log_check.is_due(actor.addressable_type):
+            await self._log_check.check(actor.addressable_type)
+            if self._log_check.refusal is not None:
+                raise TransactionRefused(self._log_check.refusal)
+            self._check()
         text = self._core.text(actor)
         await self._driver.sync()
         return text
@@ -386,6 +407,10 @@ class DurableParticipants(Openable):
         assert isinstance(answer, Vote)
         return answer.vote
 
+    def _needs_queries(self, actor: AddressableReference) -> bool:
+        """Return whether a vote for an actor in text form depends on other nodes; see :meth:`_prepare_at_home`."""
+        return self._log_check.is_due(actor.addressable_type) or bool(self._other_homes(actor))
+
     def _other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
         """Return the nodes to ask before a vote for an actor in text form; see :mod:`.key_forms`."""
         return {} if actor in self._core._states else self._key_forms.other_homes(actor)  # noqa: SLF001 - not public
@@ -397,9 +422,17 @@ class DurableParticipants(Openable):
         operations: Sequence[TransactionOperation],
         timeout: float,
     ) -> TransactionVote:
-        """Do what :meth:`prepare` does, but vote no if another node has the actor under another form of its key."""
+        """Do what :meth:`prepare` does, but vote no if other nodes report that the actor's state is elsewhere.
+
+        It may be in another folder of this node, or on another node under another form of its key.
+        """
         if self._admission is not None and not self._admission.verified:
             await self._admission.wait_verified()  # until then the directory names no nodes
+        if self._log_check.is_due(actor.addressable_type):
+            self._check()
+            await self._log_check.check(actor.addressable_type, timeout)
+            if self._log_check.refusal is not None and self._core.status(actor, transaction_id) is None:
+                return TransactionVote.no(self._log_check.refusal)
         homes = self._other_homes(actor)
         # A duplicate must get the same vote as the original.
         if not homes or self._core.status(actor, transaction_id) is not None:
@@ -522,6 +555,9 @@ class DurableParticipants(Openable):
         """Return a transaction's durable state at one actor, or None if the actor has no record of it."""
         self._check()
         if transaction_id.id == NIL_UUID and not transaction_id.created_at:
+            log_id = transaction_id.log_id
+            if log_id and await self._log_check.objects_to(transaction_id.coordinator, log_id):
+                return OTHER_LOG
             return self._usage(as_text(actor))
         state = self._core.status(actor, transaction_id)
         await self._driver.sync()

@@ -13,6 +13,8 @@ have misplaced states, and get no error:
   gets it from the states that it has.
 
 The strict check before a node opens makes neither exception.
+
+The background check also records the hosts that the resolver lists, whose folders a later move of the states needs.
 """
 
 from __future__ import annotations
@@ -27,10 +29,12 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.aio.backend import loop_caller
+from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.escape import quoted
 from orbit_net._cluster.directory.static import StaticNodeResolver
 from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
+from orbit_net._cluster.transactions.storage.hosts import add_hosts
 from orbit_net._cluster.transactions.storage.marks import PINNED, read_mark, write_mark
 from orbit_net.errors import ClusterError, ConfigurationError, StorageError
 from orbit_net.model import NodeStatus
@@ -86,9 +90,11 @@ class PlacementCheck:
         """Start the background check of a static resolver, unless an ``OrbitNode`` tracks the states."""
         if _is_static(self._resolver) and not self._inventory.is_in_custody:
             self._inventory.start_task(self._run, self._resolver)
+            if (directory := self._inventory.directory) is not None:
+                self._inventory.start_task(_record_hosts, self._resolver, directory)
 
     async def _run(self, resolver: StaticNodeResolver) -> None:
-        unsubscribe = self._subscribe(resolver)
+        unsubscribe = _on_new_host(resolver, self._repeat)
         self._inventory.watch_votes(self._on_vote)
         try:
             if (directory := self._inventory.directory) is not None:
@@ -101,19 +107,8 @@ class PlacementCheck:
         finally:
             unsubscribe()
 
-    def _subscribe(self, resolver: StaticNodeResolver) -> Callable[[], None]:
-        """Repeat the check when a static resolver gains a host. Returns a function that unsubscribes."""
-        call_soon = loop_caller()  # nodes on several threads may share the resolver
-        hosts = _hosts(resolver)
-
-        def on_change(node: NodeId, status: NodeStatus) -> None:
-            nonlocal hosts
-            before, hosts = hosts, _hosts(resolver)
-            if hosts - before:
-                with suppress(RuntimeError):  # the event loop has closed
-                    call_soon(self._may_have_changed.set)
-
-        return resolver.subscribe(on_change)
+    def _repeat(self) -> None:
+        self._may_have_changed.set()
 
     def _on_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
         if self._is_waiting_for_resolver:  # a transaction has found this node, so the resolver is probably filled
@@ -211,6 +206,39 @@ class PlacementCheck:
             f"{quoted(str(actor))} on {owner}, where they would restart from their initial state. Stop all nodes. Then "
             "restore the previous list of nodes, or move the states with orbit_net.transactions.move_states()"
         )
+
+
+async def _record_hosts(resolver: StaticNodeResolver, log: Path) -> None:
+    """Store each host that the resolver lists, now or later, beside the vote log in the directory ``log``."""
+    gained = Signal()
+    unsubscribe = _on_new_host(resolver, gained.set)
+    recorded: set[tuple[NodeId, str]] = set()
+    try:
+        while True:
+            while not (new := _hosts(resolver) - recorded):
+                await gained.wait()
+            recorded |= new
+            try:
+                await run_to_completion(add_hosts, log, new)
+            except StorageError as error:
+                _log.warning("failed to record the listed nodes for a later move_states(): %s", error)
+    finally:
+        unsubscribe()
+
+
+def _on_new_host(resolver: StaticNodeResolver, callback: Callable[[], None]) -> Callable[[], None]:
+    """Call ``callback`` on this event loop when the resolver gains a host. Returns a function that unsubscribes."""
+    call_soon = loop_caller()  # nodes on several threads may share the resolver
+    hosts = _hosts(resolver)
+
+    def on_change(node: NodeId, status: NodeStatus) -> None:
+        nonlocal hosts
+        before, hosts = hosts, _hosts(resolver)
+        if hosts - before:
+            with suppress(RuntimeError):  # the event loop has closed
+                call_soon(callback)
+
+    return resolver.subscribe(on_change)
 
 
 def _is_static(resolver: NodeResolver) -> TypeGuard[StaticNodeResolver]:

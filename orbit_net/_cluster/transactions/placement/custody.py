@@ -14,13 +14,11 @@ from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.feature_settings import ParticipantConfig
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.records import Stored
-from orbit_net._cluster.transactions.storage.disk import DiskVoteLog
-from orbit_net._cluster.wal import LocalFiles
+from orbit_net._cluster.transactions.storage.disk import DiskVoteLog, local_directory
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine
-    from pathlib import Path
 
     from orbit_net._cluster.transactions.node import TransactionNode
     from orbit_net._cluster.transactions.participating.participants import Admission, DurableParticipants
@@ -68,10 +66,7 @@ class Inventory:
         self._core = participants._core
         self._tasks = participants._driver.tasks
         self.is_in_custody = participants._admission is not None
-        log = participants._log
-        self.directory: Path | None = None
-        if isinstance(log, DiskVoteLog) and isinstance(log._files, LocalFiles):
-            self.directory = log._log.path
+        self.directory = local_directory(participants._log)
 
     def actors(self) -> list[AddressableReference]:
         """Return the actors with a committed or prepared state."""

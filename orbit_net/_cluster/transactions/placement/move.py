@@ -7,7 +7,8 @@ the next begins, and is atomic on each folder:
 2. Of a state that several nodes have written, discard the copies that the caller has not chosen.
 3. Import each state, with its history, on its new node.
 4. Discard it on its old node.
-5. Remove the marks.
+5. Record which nodes and vote logs now have the states.
+6. Remove the marks.
 
 So every state is always in some folder, and a log that opens has either all of its old states or all of its new ones.
 No plan is stored: a second run plans again from the folders, where equal copies in marked logs count as one. The marks
@@ -16,10 +17,12 @@ name all logs, so that a repetition cannot omit one that has the only copy of a 
 
 from __future__ import annotations
 
+import logging
+import os
 from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import anyio.lowlevel
 
@@ -32,7 +35,8 @@ from orbit_net._cluster.transactions.placement.custody import OfflineVoteLog
 from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
 from orbit_net._cluster.transactions.storage.disk import DiskLog
 from orbit_net._cluster.transactions.storage.folder_owner import check_owner, stored_owner
-from orbit_net._cluster.transactions.storage.marks import MOVING, PINNED, read_mark, write_mark
+from orbit_net._cluster.transactions.storage.hosts import Host, read_hosts, write_hosts
+from orbit_net._cluster.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
 from orbit_net._cluster.wal.folders import TRANSACTIONS, check_folder
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId
@@ -45,6 +49,10 @@ if TYPE_CHECKING:
 
     KeyOf: TypeAlias = Callable[[AddressableReference], Key]
     Choose: TypeAlias = Callable[[AddressableReference, dict[NodeId, Any]], NodeId]
+    Listing: TypeAlias = Mapping[NodeId, frozenset[str]]
+
+
+_log: Final = logging.getLogger("orbit_net.transactions")
 
 
 async def move_states(
@@ -69,14 +77,16 @@ async def move_states(
         choose: Gets an actor that has a state on several nodes, and those states. Returns the node whose state is kept.
 
     Raises:
-        ConfigurationError: The arguments do not determine one state and one folder for each actor.
+        ConfigurationError: The arguments do not determine one state and one folder for each actor, or leave out a
+            folder that may have states.
         StorageError: A folder is missing, in use or another node's, has unfinished transactions, or cannot be written.
         ClusterError: The resolver is unavailable.
     """
     check_resolver("resolver", resolver)
     for node in (*folders, *new):
         instance("a node in folders or new", node, NodeId, optional=False)
-    listed = [info.id for info in Lookup(resolver).nodes()]  # empty if the resolver cannot list its nodes
+    # Empty if the resolver cannot list its nodes.
+    listed = {info.id: frozenset(info.capabilities.addressable_types) for info in Lookup(resolver).nodes()}
     for node in (*new, *listed):
         if node not in folders:
             raise ConfigurationError(f"cannot move states: folders has no entry for the node {node}")
@@ -88,8 +98,10 @@ async def move_states(
     logs = ExitStack()
     try:
         opened = await run_to_completion(_open_all, folders, new, logs)
+        _check_none_left_out(opened, listed)
+        await run_to_completion(_check_none_replaced, opened, new)
         await _plan(opened, resolver, key_of, choose)
-        await _carry_out(opened)
+        await _carry_out(opened, listed)
     finally:
         await run_cleanup(logs.close)
     return sum(len(actors) for folder in opened.values() for actors in folder.leaving.values())
@@ -100,6 +112,7 @@ class _Folder:
 
     def __init__(self, node: NodeId, path: Path, logs: ExitStack) -> None:
         self.node = node
+        self.path = path
         self.votes_path = path / "votes"
         self.votes = OfflineVoteLog(self.votes_path)
         decisions = DiskLog(path / "decisions")
@@ -119,6 +132,7 @@ class _Folder:
         self.states = stored.states
         self.mark: dict[str, int] = read_mark(self.votes_path / MOVING, dict) or {}
         self.pinned: list[str] = read_mark(self.votes_path / PINNED, list) or []
+        self.hosts = read_hosts(self.votes_path)
         self.rejected: set[AddressableReference] = set()
         self.leaving: defaultdict[NodeId, set[AddressableReference]] = defaultdict(set)
 
@@ -153,6 +167,51 @@ def _check_path(node: NodeId, path: Path, *, is_new: bool) -> None:
             f"cannot move states: {path} belongs to {quoted(owner)}, not to {node}. To rename a node, list its folder "
             "under the old name, and a new folder under the new name"
         )
+
+
+def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> None:
+    """Raise :class:`ConfigurationError` if the folders record another node that may have states."""
+    # The hosts of other types may be a program's own participants, which have no folder.
+    stored_types: set[str] = set()
+    for folder in folders.values():
+        stored_types.update(actor.addressable_type for actor in folder.states)
+        stored_types.update(folder.hosts.get(str(folder.node), Host()).types)
+    listed_types = set[str]().union(*listed.values())
+    names = set(map(str, folders))
+    doubtful = set()
+    for folder in folders.values():
+        for name, host in folder.hosts.items():
+            if name in names:
+                continue
+            if host.log_id or host.types & stored_types:
+                raise ConfigurationError(
+                    f"cannot move states: folders has no entry for {quoted(name)}, which has been listed with "
+                    f"{folder.node}. Add its folder, even if the node is being removed. If it has none, delete "
+                    f"votes/{HOSTS} in all folders"
+                )
+            if host.types & listed_types:
+                doubtful.add(name)
+    for name in sorted(doubtful):
+        _log.warning(
+            "moving states without a folder of the former node %s. If it has one, repeat the move with it", quoted(name)
+        )
+
+
+def _check_none_replaced(folders: Mapping[NodeId, _Folder], new: Collection[NodeId]) -> None:
+    """Raise :class:`ConfigurationError` if the last move has left a node's states in another folder. Blocks."""
+    for node, folder in folders.items():
+        for host in {other.hosts.get(str(node), Host()) for other in folders.values()}:
+            if host.log_id in (0, folder.votes.log_id):
+                continue
+            # A node that keeps its logs in memory has another temporary folder in each move.
+            is_gone = Path(host.folder) == folder.path or not os.path.exists(Path(host.folder, "votes"))
+            if not (node in new and is_gone):
+                raise ConfigurationError(
+                    f"cannot move states: the last move has left the states of {node} in {host.folder}, and "
+                    f"{folder.path} has another vote log. Pass that folder, or put it in this one's place. If it is "
+                    "lost, list the node in new="
+                )
+            _log.warning("moving states without those that the last move has left for %s in %s", node, host.folder)
 
 
 def _log_ids(folders: Mapping[NodeId, _Folder]) -> dict[str, int]:
@@ -220,7 +279,21 @@ def _check_not_pinned(actor: AddressableReference, holder: _Folder) -> None:
         )
 
 
-async def _carry_out(folders: Mapping[NodeId, _Folder]) -> None:
+def _hosts_after(folders: Mapping[NodeId, _Folder], listed: Listing) -> dict[str, Host]:
+    """Return the nodes that are listed, or have states once the plan is carried out."""
+    hosts = {str(node): Host(types) for node, types in listed.items()}
+    holders: set[NodeId] = set()
+    for folder in folders.values():
+        holders.update(folder.leaving)
+        if set(folder.states).difference(folder.rejected, *folder.leaving.values()):
+            holders.add(folder.node)
+    for node in holders:
+        hosts[str(node)] = Host(listed.get(node, frozenset()), folders[node].votes.log_id, str(folders[node].path))
+    return hosts
+
+
+async def _carry_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> None:
+    hosts = _hosts_after(folders, listed)
     receivers = {node for folder in folders.values() for node in folder.leaving}
     # Receivers first: with the new list, they would serve initial states and could not notice it.
     ordered = sorted(folders.values(), key=lambda folder: folder.node not in receivers)
@@ -233,5 +306,8 @@ async def _carry_out(folders: Mapping[NodeId, _Folder]) -> None:
             await run_to_completion(folder.votes.copy_to, folders[node].votes, actors)
     for folder in ordered:
         await run_to_completion(folder.votes.discard, set().union(*folder.leaving.values()))
+    for folder in ordered:
+        # A removed node misses later moves, so its entries would be outdated if it returns.
+        await run_to_completion(write_hosts, folder.votes_path, hosts if str(folder.node) in hosts else {})
     for folder in ordered:
         await run_to_completion(write_mark, folder.votes_path / MOVING, None)

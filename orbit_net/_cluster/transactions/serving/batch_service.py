@@ -214,7 +214,7 @@ class _Session:
             return True
         if message is None or not orders or any(participants.find(actor) is None for actor in orders):
             return False
-        if isinstance(message, Prepare) and any(map(participants._other_homes, orders)):  # noqa: SLF001
+        if isinstance(message, Prepare) and any(map(participants._needs_queries, orders)):  # noqa: SLF001
             return False
         _Request(self, request.number, message).ask(participants, orders, self._now)
         return True

@@ -298,6 +298,13 @@ def is_built_in_write(write: object) -> bool:
     return type(getattr(write.__self__, "_files", None)) is LocalFiles
 
 
+def local_directory(log: object) -> Path | None:
+    """Return the directory of a vote log on the local file system, or None for any other log."""
+    if isinstance(log, DiskVoteLog) and isinstance(log._files, LocalFiles):  # noqa: SLF001 - same module
+        return log._log.path  # noqa: SLF001 - same module
+    return None
+
+
 @set_module("orbit_net.transactions")
 class SqliteLog(DiskLog):
     """Deprecated: a transaction coordinator's log on disk. Use :class:`DiskLog` instead.

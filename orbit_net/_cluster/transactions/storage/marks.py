@@ -1,7 +1,8 @@
-"""Two small files beside a vote log. Earlier releases ignore them, since their names start with a dot.
+"""Three small files beside a vote log. Earlier releases ignore them, since their names start with a dot.
 
 ``.moving.json`` exists during a move of states, and has the ID of the vote log of each node that takes part.
 ``.pinned.json`` lists the actor types for which the program has chosen this node itself, with ``node=``.
+``.hosts.json`` lists the nodes that may store states; see :mod:`.hosts`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 MOVING: Final = ".moving.json"
 PINNED: Final = ".pinned.json"
+HOSTS: Final = ".hosts.json"
 _FORMAT: Final = 1
 
 
