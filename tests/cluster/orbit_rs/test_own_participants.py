@@ -97,6 +97,14 @@ async def test_commit_that_reaches_a_restarted_participant_stays_the_decision(is
         assert await coordinator.wait_for_acknowledgements(identity, [B]) == {B: is_recovering}
 
 
+async def test_abort_that_fails_without_a_vote_is_acknowledged_as_failed():
+    async with cluster() as (coordinator, a, _):
+        identity = coordinator.begin()
+        a.error = KeyError()
+        await coordinator.abort(identity, A)
+        assert await coordinator.wait_for_acknowledgements(identity, [A]) == {A: False}
+
+
 async def test_prepare_that_arrives_after_its_abort_prepares_nothing():
     async with cluster() as (coordinator, a, _):
         identity = coordinator.begin()
