@@ -16,7 +16,7 @@ from orbit_net._cluster.node.features.homes_service import HomesService
 from orbit_net._cluster.transactions.core.records import Opened
 from orbit_net._cluster.transactions.storage import disk
 from orbit_net._rpc.server.server import handlers_by_path
-from orbit_net.errors import StorageError, TransactionRefused
+from orbit_net.errors import InvocationFailed, StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import ListTransactionsResponse, OpenTransactionReport, ResolveTransactionResponse
 from orbit_net.transactions import Stored, StoredDecisions, TransactionNode
 
@@ -120,7 +120,7 @@ class TransactionFeature(Feature):
     def report(self, report: GetReportResponse) -> None:
         """Add the unfinished transactions, and the shards that are unavailable."""
         report.degraded += self.homes.degraded()
-        doubts = [identity.created_at for identity in self.node.participants.in_doubt_transactions]
+        doubts = [identity.created_at for identity in self.node.service.in_doubt_transactions]
         assert report.transactions is not None
         report.transactions.coordinated, report.transactions.in_doubt = self.node.coordinator.under_way, len(doubts)
         report.transactions.oldest_in_doubt = max(0.0, time.time() - min(doubts) / 1_000) if doubts else 0.0
@@ -137,11 +137,15 @@ class TransactionFeature(Feature):
         return ListTransactionsResponse(transactions=found[:limit], more=len(found) > limit)
 
     def _doubtful(self, now: float) -> list[OpenTransactionReport]:
-        participants = self.node.participants
         return [
-            _open(identity, "participant", "in doubt", (one.reference for one in participants.knowing(identity)), now)
-            for identity in participants.in_doubt_transactions
+            _open(identity, "participant", "in doubt", self._actors_of(identity), now)
+            for identity in self.node.service.in_doubt_transactions
         ]
+
+    def _actors_of(self, identity: TransactionId) -> list[AddressableReference]:
+        actors = [one.reference for one in self.node.participants.knowing(identity)]
+        databases = self.node._recovery.databases  # noqa: SLF001 - not public
+        return actors if databases is None else actors + databases.actors_of(identity)
 
     def _coordinated(self, now: float) -> list[OpenTransactionReport]:
         return [
@@ -151,18 +155,19 @@ class TransactionFeature(Feature):
 
     async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
         """Commit or abort an in-doubt transaction. Raises :class:`GRPCError`."""
-        participants = self.node.participants
-        in_doubt = participants.in_doubt_transactions
+        in_doubt = self.node.service.in_doubt_transactions
         found = [identity for identity in in_doubt if identity.id == request.transaction_id.lower()]
         if not found:
             text = f"the transaction {request.transaction_id} is not in doubt on {self.node.node_id}"
             raise GRPCError(Status.NOT_FOUND, text)
         [identity] = found
-        actors = [str(actor.reference) for actor in participants.knowing(identity)]
+        actors = list(map(str, self._actors_of(identity)))
         try:
-            await participants.resolve(identity, commit=request.commit)
+            await self.node.service.resolve(identity, commit=request.commit)
         except TransactionRefused as error:
             raise GRPCError(Status.FAILED_PRECONDITION, str(error)) from error
+        except InvocationFailed as error:  # a participant's database is down
+            raise GRPCError(Status.UNAVAILABLE, str(error)) from error
         except StorageError as error:
             raise GRPCError(Status.INTERNAL, str(error)) from error
         return ResolveTransactionResponse(actors=actors)
