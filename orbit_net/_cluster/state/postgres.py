@@ -44,7 +44,7 @@ _SCHEMA: Final = f"""
     CREATE INDEX orbit_actors_due ON orbit_actors (namespace, due, actor) WHERE due IS NOT NULL;
     CREATE TABLE orbit_format AS SELECT {FORMAT} AS version;
 """
-_SETTINGS: Final = f"""
+SETTINGS: Final = f"""
     SELECT pg_is_in_recovery(), concat(
         set_config('statement_timeout', $1, true),
         set_config('idle_in_transaction_session_timeout', $2, true),
@@ -176,7 +176,7 @@ class _Session:
     def _opening(self, mode: str, pause: int = 0) -> tuple[Statement, Statement]:
         # A wait for a table lock ends before the request does, so that the error has the cause.
         limits = self._milliseconds, pause or self._milliseconds, self._milliseconds * 4 // 5 + 1
-        return (f"BEGIN ISOLATION LEVEL {mode}",), (_SETTINGS, *limits, self._connection.tag)
+        return (f"BEGIN ISOLATION LEVEL {mode}",), (SETTINGS, *limits, self._connection.tag)
 
     def _begin(self, *statements: Statement, mode: str = "read committed", pause: int = 0) -> list[Any]:
         """Start a transaction with these statements."""

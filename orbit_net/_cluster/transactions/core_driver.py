@@ -117,6 +117,10 @@ class CoreDriver(Generic[Record]):
         """A word for the owner's ``repr``."""
         return "failed" if self.failure is not None else "serving" if self._open else "closed"
 
+    def fail(self, error: StorageError) -> None:
+        """Stop for good, because a log that the owner writes itself has failed."""
+        self._fail(error)
+
     def _fail(self, error: StorageError) -> None:
         self.failure = error
         self.stopped.set()

@@ -32,6 +32,12 @@ NIL_UUID: Final = "00000000-0000-0000-0000-000000000000"
 """The ID of no transaction; see :mod:`.key_forms`."""
 _MARK_START: Final = 24
 """The position of a UUID's last group, whose 48 bits mark the transactions of a decision log."""
+SLOT_BITS: Final = 16
+"""The low bits of a log ID, in which alone the slots of a shared log differ."""
+SHARED_NUMBERS: Final = 1 << 62
+"""The first transaction number of a shared log. A log on disk would reach it after four million openings."""
+SHARED_QUERY_INTERVAL: Final = 2.0
+"""Seconds between a participant's queries for such a transaction. Only a query ends one whose replica is gone."""
 _INT64: Final = 1 << 63
 _UINT64: Final = 1 << 64
 
@@ -173,6 +179,16 @@ class TransactionId(Hashed):
 
     def __str__(self) -> str:
         return f"{self.id}@{self.coordinator}"
+
+
+def is_shared(identity: TransactionId) -> bool:
+    """Return whether a transaction is that of a coordinator with replicas."""
+    return SHARED_NUMBERS <= identity.number < _INT64 and 0 < identity.log_id < _INT64
+
+
+def family_of(log_id: int) -> int:
+    """Return what the IDs of the slots of one shared log have in common."""
+    return log_id >> SLOT_BITS << SLOT_BITS
 
 
 def marked_uuid(log_id: int, random: Random | None) -> str:

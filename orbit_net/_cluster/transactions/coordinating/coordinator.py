@@ -329,6 +329,8 @@ class TransactionCoordinator(Openable):
             await transaction.add_operation(bob, "credit", {"amount": 100})
     """
 
+    _core_class = _DispatchedCore
+
     def __init__(
         self,
         node_id: NodeId,
@@ -343,7 +345,7 @@ class TransactionCoordinator(Openable):
         if log is not None:
             check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
         self.config = config or TransactionConfig()
-        self._core = _DispatchedCore(node_id, self.config)
+        self._core = self._core_class(node_id, self.config)
         self._sender = sender
         self._driver: CoreDriver[DecisionRecord] = CoreDriver(
             "a coordinator",
@@ -385,14 +387,17 @@ class TransactionCoordinator(Openable):
         if stored.decisions:
             _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
         self._driver.do(self._core.recover(stored, anyio.current_time()))
-        if refused := self._core._refused:  # noqa: SLF001 - not public
-            _log.warning(
-                "%s keeps %d commits that participants refused. %s", self.node_id, len(refused), _REFUSED_REMEDY
-            )
+        self._warn_of_refused()
         if observed.transactions is not None:
             for identity in self._core.transactions:
                 self._emit("recover", identity)
         return self
+
+    def _warn_of_refused(self) -> None:
+        if refused := self._core._refused:  # noqa: SLF001 - not public
+            _log.warning(
+                "%s keeps %d commits that participants refused. %s", self.node_id, len(refused), _REFUSED_REMEDY
+            )
 
     async def aclose(self) -> None:
         """Stop the coordinator and close its log. Callers that are still committing get :class:`TransactionInDoubt`.

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 RETAINED: Final = 1_000
 """Finished transactions that are retained for status queries."""
-_NUMBER_BITS: Final = 40
+NUMBER_BITS: Final = 40
 """Bits of the transaction numbers reserved for each opening of the log: a million per second for twelve days."""
 
 
 def first_number(opening: int) -> int:
     """Return the number of the first transaction after a log was opened for the given time."""
-    return (opening << _NUMBER_BITS) + 1
+    return (opening << NUMBER_BITS) + 1
 
 
 class RecentCommits:

@@ -37,7 +37,7 @@ from orbit_net._cluster.transactions.core.records import (
 )
 from orbit_net._cluster.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net._cluster.transactions.transaction_id import as_text
-from orbit_net.errors import TransactionRefused
+from orbit_net.errors import TransactionInDoubt, TransactionRefused
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -105,6 +105,11 @@ _UNDECIDED: Final = (Phase.ACTIVE, Phase.QUEUED, Phase.PREPARING)
 PRESUMED_ABORTED: Final = TransactionState(StateKind.ABORTED, "the coordinator does not know it: presumed aborted")
 FORGOTTEN: Final = TransactionState(StateKind.UNKNOWN, "the coordinator no longer retains the outcome")
 """What an application gets instead of a presumed abort, if the transaction may be an old commit."""
+LOST: Final = TransactionState(StateKind.UNKNOWN, "the coordinator no longer has the log of this transaction")
+
+
+class LogUnreachable(TransactionInDoubt):
+    """A replica of a coordinator cannot read its shared log at present."""
 
 
 @set_module("orbit_net.transactions")
@@ -327,7 +332,7 @@ class CoordinatorCore:
         self._own(transaction_id)
         transaction = self.get(transaction_id)
         if self._is_lost(transaction_id):
-            return TransactionState(StateKind.UNKNOWN, "the coordinator no longer has the log of this transaction")
+            return LOST
         return PRESUMED_ABORTED if transaction is None else transaction.state
 
     def _outcome(self, transaction_id: TransactionId) -> TransactionState:

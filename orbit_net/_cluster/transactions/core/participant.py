@@ -49,7 +49,7 @@ from orbit_net._cluster.transactions.core.records import (
     Voted,
     VoteRecord,
 )
-from orbit_net._cluster.transactions.transaction_id import as_text
+from orbit_net._cluster.transactions.transaction_id import SHARED_QUERY_INTERVAL, as_text, is_shared
 from orbit_net.errors import InvocationFailed, TransactionRefused
 
 if TYPE_CHECKING:
@@ -457,8 +457,12 @@ class ParticipantCore:
         while (due := self.due()) is not None and due <= now:
             doubt = heapq.heappop(self._timers)[2]
             questions.append(Outgoing(QueryStatus(doubt.id), node=doubt.id.coordinator))
-            doubt.ask = now + doubt.delay
-            doubt.delay = min(doubt.delay * 2, self.config.ask_max)
+            if is_shared(doubt.id):  # no backoff, so the delay only measures how long it has waited
+                doubt.ask = now + min(doubt.delay, SHARED_QUERY_INTERVAL)
+                doubt.delay = min(doubt.delay + SHARED_QUERY_INTERVAL, self.config.ask_max)
+            else:
+                doubt.ask = now + doubt.delay
+                doubt.delay = min(doubt.delay * 2, self.config.ask_max)
             heapq.heappush(self._timers, (doubt.ask, next(self._order), doubt))
         return effects.then(Effects(now=tuple(questions)))
 

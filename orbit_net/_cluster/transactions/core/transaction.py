@@ -33,6 +33,8 @@ class Phase(Enum):
     ABORTING = "aborting"
     COMMITTED = "committed"
     ABORTED = "aborted"
+    RECORDING = "recording"
+    """Only with a shared log: all votes are yes, and the log has yet to accept the commit."""
 
 
 class Event(Enum):
@@ -46,6 +48,7 @@ class Event(Enum):
     LATE = "a timeout"
     VETOED = "a no vote or an unreachable participant"
     AGREED = "the last yes vote"
+    PROPOSED = "the last yes vote, if the log may refuse the commit"
     DONE = "the last acknowledgement"
 
 
@@ -61,6 +64,9 @@ _NEXT: Mapping[tuple[Phase, Event], Phase] = {
     (Phase.PREPARING, Event.LATE): Phase.ABORTING,
     (Phase.PREPARING, Event.VETOED): Phase.ABORTING,
     (Phase.PREPARING, Event.AGREED): Phase.COMMITTING,
+    (Phase.PREPARING, Event.PROPOSED): Phase.RECORDING,
+    (Phase.RECORDING, Event.AGREED): Phase.COMMITTING,
+    (Phase.RECORDING, Event.VETOED): Phase.ABORTING,
     (Phase.COMMITTING, Event.DONE): Phase.COMMITTED,
     (Phase.ABORTING, Event.DONE): Phase.ABORTED,
 }
@@ -69,6 +75,7 @@ _STATES: Mapping[Phase, StateKind] = {
     Phase.ACTIVE: StateKind.PREPARING,
     Phase.QUEUED: StateKind.PREPARING,
     Phase.PREPARING: StateKind.PREPARING,
+    Phase.RECORDING: StateKind.PREPARING,
     Phase.COMMITTING: StateKind.COMMITTING,
     Phase.ABORTING: StateKind.ABORTING,
     Phase.COMMITTED: StateKind.COMMITTED,
@@ -80,8 +87,8 @@ class Transaction:
     """One transaction at its coordinator. Actor keys are in text form.
 
     ``waiting`` has the participants whose vote or acknowledgement is outstanding. It is a subset of ``participants``,
-    and empty only in ACTIVE, QUEUED, COMMITTED and ABORTED. ``homes`` has the nodes from which votes arrived as
-    separate messages.
+    and empty only in ACTIVE, QUEUED, RECORDING, COMMITTED and ABORTED. ``homes`` has the nodes from which votes arrived
+    as separate messages.
     """
 
     __slots__ = (

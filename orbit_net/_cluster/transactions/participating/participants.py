@@ -225,6 +225,7 @@ class DurableParticipants(Openable):
         self._sender = sender
         self._log = MemoryVoteLog() if log is None else log
         self._admission: Admission | None = None
+        self._is_on_replica = False
         self._driver: CoreDriver[VoteRecord] = CoreDriver(
             "a set of participants",
             self._core,
@@ -246,6 +247,11 @@ class DurableParticipants(Openable):
         Raises :class:`ConfigurationError` if the type is already registered, or if ``apply`` is ``async def``.
         """
         instance("actor_type", actor_type, str, optional=False)
+        if self._is_on_replica:
+            raise ConfigurationError(
+                f"a node with shared_log cannot host {actor_type!r}: each process would have its own states. Register "
+                "it on a node with a directory, or use a PostgresParticipant"
+            )
         # A second behaviour would read states that the first has written.
         if actor_type in self._behaviours:
             raise ConfigurationError(f"the actor type {actor_type!r} is already registered")

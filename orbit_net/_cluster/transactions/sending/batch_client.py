@@ -494,6 +494,8 @@ class ExchangePool:
         self._open: dict[NodeId, Exchange] = {}
         self._again: BoundedDict[NodeId, float] = BoundedDict(_CACHE_SIZE)
         self._prepared: BoundedDict[str, Prepared] = BoundedDict(_CACHE_SIZE)
+        self.excluded: NodeId | None = None
+        """A node that gets no stream."""
 
     def find(self, node: NodeId) -> Exchange | None:
         """Return the node's stream if it has capacity. Otherwise return None, and start opening one if there
@@ -502,7 +504,7 @@ class ExchangePool:
         exchange = self._open.get(node)
         if exchange is not None:
             return exchange if exchange.has_room else None
-        if self._tasks.running and anyio.current_time() >= self._again.get(node, 0.0):
+        if self._tasks.running and node != self.excluded and anyio.current_time() >= self._again.get(node, 0.0):
             config = self._pool.config
             self._open[node] = exchange = Exchange(self._sender, config.request_timeout, config.max_message_size)
             start_shared(self._tasks, self._run, node, exchange)

@@ -30,6 +30,7 @@ from orbit_net._cluster.transactions.core.messages import Prepare, QueryStatus
 from orbit_net._cluster.transactions.sending.batch_client import ExchangePool
 from orbit_net._cluster.transactions.sending.internals import SenderInternals, timed_after_lookup
 from orbit_net._cluster.transactions.sending.lookups import TimedLookup
+from orbit_net._cluster.transactions.sending.replica_calls import ReplicaCalls
 from orbit_net._cluster.transactions.sending.response import deliveries_of, delivery_of
 from orbit_net._cluster.transactions.transaction_id import key_texts
 from orbit_net._cluster.transactions.transport import (
@@ -37,6 +38,7 @@ from orbit_net._cluster.transactions.transport import (
     BroadcastResult,
     Delivery,
     after_retries,
+    coordinator_of,
     for_groups,
     retry_table,
 )
@@ -60,6 +62,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.sending.batch_client import NodeMessage, PostedBroadcast
+    from orbit_net._cluster.transactions.sending.internals import OwnService
     from orbit_net._cluster.transactions.sending.lookups import Owners
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.client.balancer.config import Balancing
@@ -67,6 +70,7 @@ if TYPE_CHECKING:
     from orbit_net.directory import NodeResolver
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import AddressableReference
+    from orbit_net.proto.orbit.transactions import BroadcastMessageResponse
     from orbit_net.security import ClusterSecurity
 
 
@@ -180,11 +184,14 @@ class GrpcTransactionMessageSender(Openable):
             node_of=self._node_of,
             query=self._query_beside_pool,
             broadcast_batched=partial(self._broadcast_by_route, may_batch=True),
+            ask_replicas=self._ask_replicas,
             broadcasts=_BROADCASTS,
         )
         self._unreached = KeyedLogRateLimiter()
         self._missed = KeyedLogRateLimiter()
         self._beside_pool: CallChannels | None = None
+        self._replica_calls = ReplicaCalls(self._new_channels, self._tasks)
+        self._own_service: OwnService | None = None
 
     async def open(self) -> Self:
         """Open the sender of transaction messages, and its connection pool unless the caller supplied one."""
@@ -200,6 +207,7 @@ class GrpcTransactionMessageSender(Openable):
         self._check_loop("a transaction sender")
         if self._beside_pool is not None:
             self._beside_pool.drop_all()
+        self._replica_calls.close()
         try:
             await self._tasks.close()
         finally:
@@ -259,15 +267,7 @@ class GrpcTransactionMessageSender(Openable):
             address = await self._lookup.address_of(node, limit.deadline)
         # The pool's checkpoint keeps a caller that is already cancelled from sending.
         stub = TransactionServiceStub(await self.pool.get_connection(address))
-        request = TransactionMessageRequest(
-            sender_node_id=str(self.node_id),
-            target_actor_type=target.addressable_type,
-            target_actor_key=str(target.key),
-            message=TransactionMessageConverter.to_proto(message),
-            timeout_ms=limit.milliseconds,
-            inline_reply=True,
-            accepts_agreed=True,
-        )
+        request = self._request(target, message, limit)
         call = stub.send_transaction_message(request, timeout=limit.remaining(), retry=policy or False)
         # A query coordinates nothing. If it counted, this node's coordinator would answer its own participants that a
         # transaction of format 1, which has no log ID, is still being prepared.
@@ -282,6 +282,19 @@ class GrpcTransactionMessageSender(Openable):
         if delivery.error is not None:
             raise delivery.error
         return delivery.reply
+
+    def _request(
+        self, target: AddressableReference, message: TransactionMessage, limit: _TimeLimit
+    ) -> TransactionMessageRequest:
+        return TransactionMessageRequest(
+            sender_node_id=str(self.node_id),
+            target_actor_type=target.addressable_type,
+            target_actor_key=str(target.key),
+            message=TransactionMessageConverter.to_proto(message),
+            timeout_ms=limit.milliseconds,
+            inline_reply=True,
+            accepts_agreed=True,
+        )
 
     def _retry_policy(self, message: TransactionMessage) -> RetryPolicy | None:
         if isinstance(getattr(message, "transaction_id", None), str):
@@ -386,7 +399,7 @@ class GrpcTransactionMessageSender(Openable):
         In the pool, its failure would leave an open breaker or a backoff to the program's own messages.
         """
         if self._beside_pool is None:
-            self._beside_pool = CallChannels(self.pool._channels, self._tasks)  # noqa: SLF001 - not public
+            self._beside_pool = self._new_channels()
         limit = _TimeLimit(timeout, timeout, anyio.current_time())
         address = await self._lookup.address_of(node, limit.deadline)
         stub = TransactionServiceStub(self._beside_pool.get(address))
@@ -398,6 +411,23 @@ class GrpcTransactionMessageSender(Openable):
                 self._beside_pool.drop(address)  # the next query connects without a backoff
             raise
         return deliveries_of(response, targets, query)
+
+    def _new_channels(self) -> CallChannels:
+        return CallChannels(self.pool._channels, self._tasks)  # noqa: SLF001 - not public
+
+    async def _ask_replicas(self, node: NodeId, message: TransactionMessage) -> TransactionMessage | None:
+        target = coordinator_of(node)
+        address = await self._lookup.address_of(node, anyio.current_time() + _LOOKUP_TIMEOUT)
+        request = self._request(target, message, _TimeLimit(None, self.pool.config.request_timeout, 0.0))
+        delivery = delivery_of(await self._replica_calls.send(address, request), target, message)
+        if delivery.error is not None:
+            raise delivery.error
+        return delivery.reply
+
+    def _deliver_in_process(self, service: OwnService) -> None:
+        """Have the broadcasts to this node bypass its address, where a replica that is frozen might get them."""
+        self._own_service = service
+        self._exchanges.excluded = self.node_id
 
     def begin_broadcast(
         self,
@@ -510,10 +540,15 @@ class GrpcTransactionMessageSender(Openable):
     ) -> list[Delivery]:
         """Send a node its part of a message by a unary call, and return each target's outcome."""
         try:
-            address = await self._lookup.address_of(node, limit.deadline)
-            stub = TransactionServiceStub(await self.pool.get_connection(address))
-            request = self._broadcast_request(targets, message, limit)
-            call = stub.broadcast_transaction_message(request, timeout=limit.remaining(), retry=policy or False)
+            call: Awaitable[BroadcastMessageResponse]
+            if self._own_service is not None and node == self.node_id:
+                request = self._broadcast_request(targets, message, limit)
+                call = _call_in_process(self._own_service, request, limit.deadline)
+            else:
+                address = await self._lookup.address_of(node, limit.deadline)
+                stub = TransactionServiceStub(await self.pool.get_connection(address))
+                request = self._broadcast_request(targets, message, limit)
+                call = stub.broadcast_transaction_message(request, timeout=limit.remaining(), retry=policy or False)
             identity = message.transaction_id
             response = await self._response(call, request, None if identity.log_id else identity)
             deliveries = deliveries_of(response, targets, message)
@@ -572,6 +607,14 @@ class GrpcTransactionMessageSender(Openable):
 
 
 _BROADCASTS: Final = (GrpcTransactionMessageSender.broadcast_message, GrpcTransactionMessageSender.begin_broadcast)
+
+
+async def _call_in_process(
+    service: OwnService, request: BroadcastMessageRequest, deadline: float
+) -> BroadcastMessageResponse:
+    with anyio.CancelScope(deadline=deadline):
+        return await service(request)
+    raise RpcError(Status.DEADLINE_EXCEEDED, "Deadline exceeded")
 
 
 def _summary(result: BroadcastResult) -> str:

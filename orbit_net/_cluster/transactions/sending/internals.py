@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
 
 from orbit_net._cluster.transactions.sending.manual import ManualTransactions
+from orbit_net._cluster.transactions.transaction_id import is_shared
 from orbit_net._cluster.transactions.transport import coordinator_of
 
 if TYPE_CHECKING:
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.proto.orbit.transactions import BroadcastMessageRequest, BroadcastMessageResponse
+
+    OwnService: TypeAlias = Callable[[BroadcastMessageRequest], Awaitable[BroadcastMessageResponse]]
 
 _COORDINATOR_TIMEOUT: Final = 5.0
 """Seconds for a participant's message to a coordinator. It is repeated later."""
@@ -43,6 +47,8 @@ class SenderInternals:
         [Iterable[AddressableReference], TransactionMessage, NodeId | None, float], Awaitable[BroadcastResult]
     ]
     """Like ``broadcast_message``, but uses the batching streams once it has resolved the actors."""
+    ask_replicas: Callable[[NodeId, TransactionMessage], Awaitable[TransactionMessage | None]]
+    """Sends a participant's message to a coordinator that has replicas."""
     broadcasts: tuple[object, ...]
     """The functions of the public broadcast methods, as they are before any override or patch."""
     manual: ManualTransactions = field(default_factory=ManualTransactions)
@@ -73,5 +79,8 @@ async def ask_coordinator(
     sender: TransactionMessageSender, node: NodeId, message: TransactionMessage
 ) -> TransactionMessage | None:
     """Send a message to a coordinator. A program cannot fit the timeout to its resolver, so it excludes the lookup."""
+    internals = internals_of(sender) if is_shared(message.transaction_id) else None
+    if internals is not None:
+        return await internals.ask_replicas(node, message)
     timed_after_lookup.set(message)
     return await sender.send_message(coordinator_of(node), message, node=node, timeout=_COORDINATOR_TIMEOUT)

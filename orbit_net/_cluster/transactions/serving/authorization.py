@@ -17,7 +17,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.auth.member_gate import RECHECK_AFTER, check_authorized, not_a_member
 from orbit_net._cluster.model.convert import required
 from orbit_net._cluster.transactions.convert import TransactionMessageConverter, node_of
-from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, LogUnreachable
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -33,7 +33,7 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.sending.internals import ask_coordinator, manual_state
 from orbit_net._cluster.transactions.sending.lookups import TimedLookup
 from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED
-from orbit_net._cluster.transactions.transaction_id import as_text, references_of
+from orbit_net._cluster.transactions.transaction_id import as_text, family_of, is_shared, references_of
 from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError
 from orbit_net.net import Peer
 from orbit_net.security import MemberGate
@@ -84,7 +84,10 @@ async def state_for_participant(
     """Return this node's response to a participant's status query. Raises :class:`OrbitError`."""
     if identity in getattr(sender, "by_hand", ()):  # public, so a program's own sender may have it
         return TransactionState(StateKind.PREPARING)
-    state = await coordinator.get_transaction_state(identity)
+    try:
+        state = await coordinator.get_transaction_state(identity)
+    except LogUnreachable as error:  # the participant keeps its vote, and queries again
+        return TransactionState(StateKind.PREPARING, str(error))
     if state is NOT_COORDINATED:
         return manual_state(sender, identity) or state
     if state.kind is StateKind.FAILED and identity.log_id:  # without a log, a program's coordinator may mean anything
@@ -211,6 +214,8 @@ class SharedIdDetector:
     def observe(self, identity: TransactionId) -> None:
         """Record the log of a transaction that is being prepared."""
         node, log_id = identity.coordinator, identity.log_id
+        if is_shared(identity):
+            log_id = family_of(log_id)
         latest = self._latest.get(node)
         if latest == log_id or not log_id:
             return
@@ -220,7 +225,8 @@ class SharedIdDetector:
         if self._former.get(log_id) == node and self._warnings.count(node, anyio.current_time()):
             _log.warning(
                 "the transactions of %s alternate between decision logs. If several processes coordinate under this "
-                "ID, a crash of one leaves its participants locked: give each its own node ID, address and directory",
+                "ID, a crash of one leaves its participants locked: give each its own node ID, address and directory, "
+                "or all one shared_log",
                 node,
             )
 

@@ -10,7 +10,7 @@ has not committed, so the participant's side must ask. Five rules ensure that ea
    decision from Orbit-RS. But the program of a manual transaction may answer a failed commit with an Abort, or use the
    ID again: there each decision is executed, and each Prepare starts a new attempt.
 3. A branch is *due* for a query only after a fault: the Prepare's timeout has passed, its connection has closed, or
-   one of two copies of it has voted no.
+   one of two copies of it has voted no. A frozen replica of a coordinator closes nothing, so its branch is due soon.
 4. Nothing here is durable. A *scan* of the program's database finds the branches of an earlier process, and those
    whose statement reached the database after their abort.
 5. A participant with one connection commits or rolls back whatever is open. So a decision that may have nothing left
@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
 from orbit_net._cluster.transactions.core.messages import Abort, Commit, StateKind, TransactionVote, is_abort_of_all
+from orbit_net._cluster.transactions.transaction_id import SHARED_NUMBERS, SHARED_QUERY_INTERVAL, is_shared
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -155,6 +156,8 @@ class Branches:
         if is_committed and identity.log_id:
             return TransactionVote.yes()
         due = now + message.timeout + _FIRST_DELAY
+        if identity.number >= SHARED_NUMBERS and is_shared(identity):  # hot path: the comparison saves the call
+            due = now + SHARED_QUERY_INTERVAL
         if branch is None:
             branch = Branch(key, identity, name, due)
             # A program may use the ID of a manual commit again. Only its participant can tell that from a duplicate.
@@ -318,8 +321,12 @@ class Branches:
     def postpone(self, branch: Branch, now: float) -> None:
         """Record an attempt, and schedule the next one."""
         branch.is_disconnected = None
-        branch.due = now + branch.delay
-        branch.delay = min(2 * branch.delay, _MAX_DELAY)
+        if is_shared(branch.id):  # no backoff, so the delay only measures how long it has waited
+            branch.due = now + SHARED_QUERY_INTERVAL
+            branch.delay = min(branch.delay + SHARED_QUERY_INTERVAL, _MAX_DELAY)
+        else:
+            branch.due = now + branch.delay
+            branch.delay = min(2 * branch.delay, _MAX_DELAY)
 
     def begin_scan(self) -> None:
         """Record the start of a scan. Its result may list branches that end meanwhile."""

@@ -1,0 +1,223 @@
+"""One replica's connection to the shared log in PostgreSQL. Needs the extra ``postgres``."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from functools import partial
+from secrets import randbits
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._base.aio.thread_pool import ThreadPool
+from orbit_net._base.aio.threads import run_cleanup
+from orbit_net._cluster.state.backend import Unusable
+from orbit_net._cluster.state.postgres import SETTINGS
+from orbit_net._cluster.state.postgres_backends import Backends
+from orbit_net._cluster.state.postgres_connection import STANDBY, Connector, describe
+from orbit_net._cluster.state.postgres_settings import PostgresSettings
+from orbit_net._cluster.transactions.core.coordinator import LOST
+from orbit_net._cluster.transactions.core.records import Decided, Failed
+from orbit_net._cluster.transactions.replicas import schema
+from orbit_net._cluster.transactions.replicas.rounds import Result, Rewound, Slot, has_lost_writes, state_of
+from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
+from orbit_net._cluster.transactions.transaction_id import family_of, is_shared
+from orbit_net.errors import ConfigurationError, StorageError
+
+if TYPE_CHECKING:
+    from orbit_net._cluster.state.postgres_connection import PostgresConnection, Statement
+    from orbit_net._cluster.transactions.core.records import Finished
+    from orbit_net._cluster.transactions.replicas.rounds import Round
+    from orbit_net.model import NodeId
+
+_TIMEOUT: Final = 5.0
+"""Seconds for a connection attempt or a round."""
+_CLOSE_TIMEOUT: Final = 2.0
+"""Seconds for which closing waits for the last round. Without it, the other replicas fence the slot."""
+
+
+class PostgresLog:
+    """The :class:`SharedLog` of the coordinator ``node``. It has one connection, and one thread that uses it."""
+
+    def __init__(self, url: str, node: NodeId) -> None:
+        try:
+            settings = PostgresSettings.load(url, os.environ)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"shared_log is invalid: {error}") from None
+        self._name = str(settings)
+        self._node = str(node)
+        self._backends = Backends(self._name, Connector(settings, _TIMEOUT), _TIMEOUT)
+        self._connection: PostgresConnection | None = None
+        self._thread = ThreadPool("orbit_net shared log", 1)
+
+    async def connect(self) -> None:
+        """Connect, and end what an earlier connection has left running."""
+        await self._thread.run(self._connect)
+
+    async def claim(self) -> Slot:
+        """Create the tables if they are missing, and claim a slot."""
+        return await self._thread.run(self._claim)
+
+    async def run(self, work: Round) -> Result | None:
+        """Run a round, or return None if the slot was fenced."""
+        return await self._thread.run(partial(self._run, work))
+
+    async def aclose(self, last: Round | None) -> None:
+        """Try to run a last round, and disconnect."""
+
+        def leave() -> None:
+            with suppress(StorageError):
+                if last is not None and self._connection is not None:
+                    self._transact(*_statements(last))
+            self._disconnect()
+
+        if self._thread.is_closed:
+            return
+        with suppress(RuntimeError):  # no thread can start, so there is no connection
+            self._thread.submit(leave)
+        self._thread.close()
+        await run_cleanup(partial(self._thread.join, monotonic() + _CLOSE_TIMEOUT))
+
+    # --- in the thread ---------------------------------------------------------------------------
+
+    def _connect(self) -> None:
+        if self._connection is None:
+            self._connection = self._backends.connect()
+
+    def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            self._backends.close(connection)
+
+    def _claim(self) -> Slot:
+        tables = self._transact((schema.FIND_TABLES,))
+        if not tables:
+            self._transact(*((sql,) for sql in schema.CREATE))
+        elif (mark := tables[0][1] or "").startswith("orbit_net format") and mark != schema.FORMAT:
+            raise Unusable(f"the shared log in {self._name} has {mark!r}, which needs a newer release of orbit_net")
+        node = self._node
+        new_family = family_of(1 << 62 | randbits(62))
+        (_, _, is_copy, is_rewound), *claimed = self._transact(
+            (schema.REGISTER, node, new_family),
+            (schema.LOCK_COORDINATOR, node),
+            (schema.CLAIM, node),
+            (schema.FENCE_ABANDONED, node),
+        )
+        if is_rewound:
+            raise self._rewound("has lost writes")
+        if is_copy:
+            complete = f"UPDATE orbit_coordinators SET origin = tableoid WHERE node = {self._literal}"
+            raise self._rewound(
+                f"is a copy. If no replica has run since that was made, run: {complete}. Else it is old"
+            )
+        if not claimed:
+            raise StorageError(f"the shared log of {node} in {self._name} has no free slot")
+        return Slot(*claimed[0][1:])
+
+    @property
+    def _literal(self) -> str:
+        return "'{}'".format(self._node.replace("'", "''"))
+
+    def _rewound(self, cause: str) -> Rewound:
+        return Rewound(
+            f"the shared log of {self._node} in {self._name} {cause}, as after a restore or an asynchronous failover, "
+            "and could report a commit as aborted. Stop all replicas, and start a new log with: DELETE FROM "
+            f"orbit_coordinators WHERE node = {self._literal}. Then resolve what is in doubt on the participants"
+        )
+
+    def _run(self, work: Round) -> Result | None:
+        result, is_held = Result([LOST] * len(work.asked)), False
+        for kind, *row in self._transact(*_statements(work)):
+            if kind == "held":
+                is_held = True
+            else:
+                _take_row(work, result, kind, row)
+        if is_held:
+            return result
+        [(floor, beat, is_held)] = self._transact((schema.OWN_SLOT, work.slot.log_id)) or [(None, 0, False)]
+        if has_lost_writes(work, floor, beat, is_held=is_held):
+            self._transact(*((sql, family_of(work.slot.log_id)) for sql in schema.MARK_REWOUND))
+            raise self._rewound("has lost writes")
+        return None
+
+    def _transact(self, *statements: Statement) -> list[Any]:
+        """Run statements as one transaction in one round trip, and return their rows. An error disconnects."""
+        connection, limit = self._connection, int(_TIMEOUT * 1_000)
+        assert connection is not None
+        connection.notices.clear()
+        settings = SETTINGS, limit, limit, limit // 2, connection.tag
+        try:
+            (is_standby, _), *rows = connection.run(
+                ("BEGIN ISOLATION LEVEL READ COMMITTED",), settings, *statements, ("COMMIT",)
+            )
+        except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
+            cause = describe(error)[1]
+        else:
+            if not is_standby and not any(each.get(b"R") == b"SyncRepWaitForLSN" for each in connection.notices):
+                return rows
+            cause = STANDBY if is_standby else "the wait for the synchronous standby was cancelled"
+        self._disconnect()
+        raise StorageError(f"a request to the shared log in {self._name} failed: {cause}")
+
+    def __repr__(self) -> str:
+        return f"<PostgresLog in {self._name}>"
+
+
+def _statements(work: Round) -> list[Statement]:
+    """Return the statements of a round.
+
+    Reads go first. A frozen replica may leave a large result unread, and the server must not wait with a lock.
+    """
+    slot, sweep, family = work.slot, work.sweep, family_of(work.slot.log_id)
+    statements: list[Statement] = []
+    asked = [(one.log_id, one.number, one.id, index) for index, one in enumerate(work.asked) if is_shared(one)]
+    if asked:
+        statements.append((schema.READ, json.dumps(asked)))
+    if sweep is not None:
+        adopted = " ".join(identity.id for identity in sweep.adopted)
+        statements.append((schema.COUNT, family))
+        statements.append((schema.ORPHANS, family, slot.log_id, adopted))
+        statements.append((schema.REFUSED, family, sweep.refusals))
+    decided = [(one.transaction_id.number, one.transaction_id.id, encode_record(one).decode()) for one in work.decided]
+    statements.append((schema.WRITE, *slot, work.beat, work.confirmed, work.floor, json.dumps(decided)))
+    if work.ended:
+        statements.append((schema.END, json.dumps(list(map(_end_of, work.ended)))))
+    if sweep is not None or work.is_last:
+        statements.append((schema.PRUNE, slot.log_id))
+    if sweep is not None and sweep.fences:
+        statements.append((schema.FENCE, *slot, work.beat, family))
+    if work.is_last:
+        statements.append((schema.RELEASE, *slot, work.beat))
+    return statements
+
+
+def _end_of(record: Finished | Failed) -> tuple[int, int, str | None]:
+    refusal = json.dumps(record.reason) if isinstance(record, Failed) else None
+    return record.transaction_id.log_id, record.transaction_id.number, refusal
+
+
+def _take_row(work: Round, result: Result, kind: str, row: list[Any]) -> None:
+    match kind:
+        case "state":
+            index, floor, horizon, finished, refusal = row
+            refusal = None if refusal is None else json.loads(refusal)
+            number = work.asked[index].number
+            result.states[index] = state_of(number, floor, horizon, finished=finished, refusal=refusal)
+        case "replicas":
+            [result.replicas] = row
+        case "fenced":
+            result.fenced += row
+        case "orphan":
+            result.orphans.append(_decided(row[0]))
+        case "refused":
+            result.refusals, listed = row
+            if listed is not None:
+                pairs = json.loads(listed)
+                result.refused = [Failed(_decided(text).transaction_id, json.loads(why)) for text, why in pairs]
+
+
+def _decided(text: str) -> Decided:
+    record = decode_record(text.encode())
+    assert isinstance(record, Decided)
+    return record
