@@ -51,6 +51,10 @@ def environment(world):
     def now():
         return world.now
 
+    def process_time():
+        """Return a time that also advances while the running process blocks its event loop."""
+        return world.current.now
+
     def nanoseconds():
         return int(wall() * 1e9)
 
@@ -107,6 +111,7 @@ def environment(world):
         mock.patch.object(time, "time_ns", nanoseconds),
         mock.patch.object(stopwatch, "now", now),
         mock.patch.multiple("orbit_net._rpc.transport.freeze", time=now, monotonic=now),
+        mock.patch("orbit_net._cluster.raft.snapshot_reader.monotonic", process_time),
         mock.patch.object(to_thread, "run_sync", run_sync),
         mock.patch.object(from_thread, "run_sync", from_thread_run_sync),
         mock.patch.object(WriterThread, "call", call),

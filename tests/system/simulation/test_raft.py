@@ -50,6 +50,12 @@ def test_raft_invariants_hold_with_forwarding(seed, variant):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_raft_invariants_hold_with_slow_snapshots(seed):
+    assert simulate(seed, variant=SNAPSHOTS.with_slow_snapshots()).ledger.highest > 20
+
+
+@pytest.mark.slow
 def test_raft_simulation_is_deterministic_across_processes():
     assert_deterministic(
         "from support.simulation.raft.run import simulate\n"

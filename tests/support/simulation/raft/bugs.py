@@ -161,6 +161,13 @@ BUGS = {
     "an old snapshot replaces a newer log": Bug(
         core, "install", "snapshot.index > log.commit", "snapshot.index", SNAPSHOTS
     ),
+    "a follower's older snapshot replaces the leader's": Bug(
+        Compactor,
+        "_is_superseded",
+        "self._core.log.snapshot.index >= index",
+        "False",
+        SNAPSHOTS.with_slow_snapshots(),
+    ),
     "a snapshot from the leader is not restored": Bug(
         Applier, "_restore", "= restoring(self._machine, snapshot.data)", "= iter(())"
     ),

@@ -77,8 +77,11 @@ class CheckedStorage:
             self._storage.persist(hard_state, snapshot, entries)
 
     def compact(self, snapshot, first, **options):
-        """Compact the log. Only entries covered by the snapshot may be discarded."""
+        """Compact the log. Only entries covered by the snapshot may be discarded, and no newer snapshot."""
         snapshot = _whole(snapshot)
+        if snapshot.index < self.snapshot.index:
+            name, stored = self._host.name, self.snapshot.index
+            self._host.world.broke(InvariantViolation(f"{name} replaces its snapshot at {stored} by {snapshot.index}"))
         with self._operation(None, snapshot, None):
             self._storage.compact(snapshot, first, **options)
 

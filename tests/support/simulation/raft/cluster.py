@@ -14,7 +14,7 @@ from support.simulation.raft.clients import Clients
 from support.simulation.raft.faults import RaftFaults
 from support.simulation.raft.ledger import Ledger
 from support.simulation.raft.member import Member
-from support.simulation.raft.variant import Variant
+from support.simulation.raft.variant import SNAPSHOTS, Variant
 from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
@@ -26,6 +26,8 @@ _QUIET = 10.0
 """Idle seconds in which replicas must catch up without new writes to reveal a lost message."""
 _FIRST_FORWARDING_SEED = 26
 """From here on, the nodes of every second seed forward. Lower seeds must find the bugs of nodes that do not."""
+_FIRST_SLOW_SNAPSHOT_SEED = 26
+"""From here on, snapshots take time in every third seed and in ``SNAPSHOTS``. The deliberate bugs have lower seeds."""
 _BUSY = 2_000
 """Turns of event loops in a calm second: with more, messages breed messages."""
 
@@ -37,8 +39,11 @@ class Cluster:
         self.world = world = World(seed, watch=self._look)
         if variant is None:
             variant = Variant.of(world.random)
+            targets_snapshots = variant is SNAPSHOTS
             if seed >= _FIRST_FORWARDING_SEED and seed % 2 == 0:
                 variant = variant.forwarding()
+            if seed >= _FIRST_SLOW_SNAPSHOT_SEED and (seed % 3 == 0 or targets_snapshots):
+                variant = variant.with_slow_snapshots()
         self.variant = variant
         world.network.conditions = variant.network
         founders = [NodeId(name) for name in "abcdefg"[: variant.nodes]]

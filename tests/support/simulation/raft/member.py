@@ -19,7 +19,7 @@ from support.simulation.raft.checked_storage import CheckedStorage
 from support.simulation.raft.forwarded_call import ForwardedCall
 from support.simulation.raft.observer import Observer
 from support.simulation.raft.peer_stream import PeerStream
-from support.simulation.raft.registers import Registers
+from support.simulation.raft.registers import Registers, SlowRegisters
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Member"]
@@ -66,7 +66,8 @@ class Member:
     # --- lifecycle -------------------------------------------------------------------------------
 
     def boot(self):
-        self.consensus, self.machine, self.observer = None, Registers(), None
+        self.consensus = self.observer = None
+        self.machine = SlowRegisters(self.host) if self.cluster.variant.slow_snapshots else Registers()
         self._streams = {}
         self.host.boot(self._live)
 

@@ -50,8 +50,9 @@ class Observer:
             self._look_at_role(core, log)
         if log.snapshot is not self._snapshot:
             self._check_snapshot(log.snapshot)
-        if log.restored is None and self._machine.digest != ledger.states[log.applied]:
-            self._broken(f"its state at {log.applied} does not match the log")
+        applied = self._driver.applied  # behind the core's index while commands wait for a snapshot
+        if self._machine.digest != ledger.states[applied]:
+            self._broken(f"its state at {applied} does not match the log")
         self._hearing.look()
         self._force = log.membership
 

@@ -6,7 +6,12 @@ import json
 
 from orbit_net.raft import UserCommand
 
-__all__ = ["Refused", "Registers", "digest"]
+__all__ = ["Refused", "Registers", "SlowRegisters", "digest"]
+
+_STEP = 0.02
+"""Seconds that a piece of a slow snapshot takes: long enough for the snapshot's reader to let other tasks run."""
+_MOST_STEPS = 40
+"""Pieces of the slowest snapshot, which outlasts the half second for which commands wait."""
 
 
 class Refused(Exception):
@@ -45,3 +50,20 @@ class Registers:
 
     def restore(self, data):
         self.digest, self.values = json.loads(data) if data else (0, {})
+
+
+class SlowRegisters(Registers):
+    """Registers whose snapshot is a generator that takes time, so that the node handles messages meanwhile."""
+
+    def __init__(self, host):
+        super().__init__()
+        self._host = host
+
+    def snapshot_pieces(self):
+        yield self.snapshot()
+        for _ in range(self._host.world.random.randrange(_MOST_STEPS)):
+            self._host.spend(_STEP)
+            yield b" "
+
+    def restore_pieces(self, pieces):
+        self.restore(b"".join(pieces))

@@ -42,6 +42,8 @@ class Variant:
     config: RaftConfig = _CONFIG
     calls: str | None = None
     """If set, the transport has only Orbit-RS's three methods, and carries "whole" or "basic" messages."""
+    slow_snapshots: bool = False
+    """Whether a node takes its snapshots in many steps, during which it may receive a newer one from the leader."""
 
     @property
     def kinds(self):
@@ -57,6 +59,10 @@ class Variant:
     def forwarding(self):
         """Return this variant with nodes that forward proposals and reads."""
         return replace(self, config=replace(self.config, forward=True))
+
+    def with_slow_snapshots(self):
+        """Return this variant with state machines whose snapshots take time."""
+        return replace(self, slow_snapshots=True)
 
     @classmethod
     def of(cls, random):
