@@ -33,7 +33,7 @@ from support.simulation.transactions.variant import Variant
 from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
-__all__ = ["OWN_BUGS", "simulate_own"]
+__all__ = ["OWN_BUGS", "Table", "simulate_own"]
 
 _NAMES = "abc"
 _PLAIN = "d"
@@ -56,7 +56,7 @@ OWN_BUGS = {
 }
 
 
-class _Table:
+class Table:
     """A participant whose database outlives its process. A statement may fail, lose its reply, or run much later."""
 
     def __init__(self, cluster, actor):
@@ -149,7 +149,7 @@ class _Cluster:
         self.world = world
         self.is_faulty = True
         self.variant = Variant.of(world.random)
-        self.tables = {name: [_Table(self, account(name, number)) for number in range(4)] for name in _NAMES}
+        self.tables = {name: [Table(self, account(name, number)) for number in range(4)] for name in _NAMES}
         self.tables[_PLAIN] = [_Connection(self, account(_PLAIN, number)) for number in range(2)]
         self.resolver = StaticNodeResolver(
             [NodeInfo(NodeId(name), name, 1, NodeCapabilities((f"Account-{name}",))) for name in self.tables]

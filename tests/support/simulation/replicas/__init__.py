@@ -1,0 +1,1 @@
+"""Simulated replicas of one coordinator, on a model of their shared log."""
