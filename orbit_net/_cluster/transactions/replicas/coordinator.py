@@ -233,6 +233,8 @@ class CoordinatorReplica(TransactionCoordinator):
         self._abort_unwritten(former, f"this replica of {self.node_id} was taken for dead")
         former = [identity for identity in former if identity in core.recording]
         own = [transaction for transaction in core.recording.values() if core.slot.has(transaction.id)]
+        if self._is_in_outage:  # this round will probably fail too, and leave its commits in doubt
+            own = [transaction for transaction in own if transaction.id in self._unsure]
         queries = list(islice(self._queries, _MAX_ASKED))
         work = self._new_round()
         work.decided = [Decided(each.id, tuple(each.participants.values())) for each in own]
