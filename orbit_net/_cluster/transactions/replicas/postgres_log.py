@@ -105,11 +105,12 @@ class PostgresLog:
             (schema.FENCE_ABANDONED, node),
         )
         if is_rewound:
-            raise self._rewound("has lost writes")
+            raise self._rewound()
         if is_copy:
-            complete = f"UPDATE orbit_coordinators SET origin = tableoid WHERE node = {self._literal}"
-            raise self._rewound(
-                f"is a copy. If no replica has run since that was made, run: {complete}. Else it is old"
+            raise Rewound(
+                f"the shared log of {node} in {self._name} is a copy, as after a restored dump or pg_upgrade. If no "
+                f"replica has run since the copy was made, accept it with: UPDATE orbit_coordinators SET origin = "
+                f"{schema.ORIGIN} WHERE node = {self._literal}. Otherwise it {self._remedy}"
             )
         if not claimed:
             raise StorageError(f"the shared log of {node} in {self._name} has no free slot")
@@ -119,11 +120,17 @@ class PostgresLog:
     def _literal(self) -> str:
         return "'{}'".format(self._node.replace("'", "''"))
 
-    def _rewound(self, cause: str) -> Rewound:
-        return Rewound(
-            f"the shared log of {self._node} in {self._name} {cause}, as after a restore or an asynchronous failover, "
-            "and could report a commit as aborted. Stop all replicas, and start a new log with: DELETE FROM "
+    @property
+    def _remedy(self) -> str:
+        return (
+            "could report a commit as aborted. Stop all replicas, and start a new log with: DELETE FROM "
             f"orbit_coordinators WHERE node = {self._literal}. Then resolve what is in doubt on the participants"
+        )
+
+    def _rewound(self) -> Rewound:
+        return Rewound(
+            f"the shared log of {self._node} in {self._name} has lost writes, as after a restore or an asynchronous "
+            f"failover, and {self._remedy}"
         )
 
     def _run(self, work: Round) -> Result | None:
@@ -138,7 +145,7 @@ class PostgresLog:
         [(floor, beat, is_held)] = self._transact((schema.OWN_SLOT, work.slot.log_id)) or [(None, 0, False)]
         if has_lost_writes(work, floor, beat, is_held=is_held):
             self._transact(*((sql, family_of(work.slot.log_id)) for sql in schema.MARK_REWOUND))
-            raise self._rewound("has lost writes")
+            raise self._rewound()
         return None
 
     def _transact(self, *statements: Statement) -> list[Any]:
@@ -148,7 +155,7 @@ class PostgresLog:
         connection.notices.clear()
         settings = SETTINGS, limit, limit, limit // 2, connection.tag
         try:
-            (is_standby, _), *rows = connection.run(
+            (is_standby, _), *rows = connection.run_whole(
                 ("BEGIN ISOLATION LEVEL READ COMMITTED",), settings, *statements, ("COMMIT",)
             )
         except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol

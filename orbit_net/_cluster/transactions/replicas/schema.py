@@ -1,7 +1,7 @@
 """Format 1 of the shared log's tables, and the SQL for the rules of :mod:`.rounds`.
 
 - ``orbit_coordinators`` has a row for each node ID. Its ``log_id`` is the *family* of that node's slots, whose IDs
-  differ from it only in their low bits. ``origin`` is the OID of this table, which a restored dump does not keep.
+  differ from it only in their low bits. ``origin`` is the value of :data:`ORIGIN` when the row was added.
   The table's comment has the version. A table without such a comment is of format 1.
 - ``orbit_slots`` has a row for each slot. ``seen`` is the time of its last round, or of its fence.
 - ``orbit_decisions`` has a row for each commit, with its record in the encoding of the disk log. A ``refusal`` is a
@@ -19,6 +19,8 @@ from orbit_net._cluster.transactions.replicas.rounds import SILENCE
 from orbit_net._cluster.transactions.transaction_id import SHARED_NUMBERS, SLOT_BITS
 
 FORMAT: Final = "orbit_net format 1"
+ORIGIN: Final = "concat((pg_control_system()).system_identifier, '/', 'orbit_coordinators'::regclass::oid)"
+"""Equal on a standby, but not in a restored dump. The OID alone may be, because each new server counts from 16384."""
 _ADOPTED: Final = 256
 """Commits of former replicas that one sweep takes over."""
 _ABANDONED: Final = 60
@@ -37,7 +39,7 @@ CREATE: Final = (
     """CREATE TABLE IF NOT EXISTS orbit_coordinators (
         node text COLLATE "C" PRIMARY KEY,
         log_id bigint NOT NULL UNIQUE,
-        origin oid NOT NULL,
+        origin text NOT NULL,
         is_rewound boolean NOT NULL
     )""",
     f"COMMENT ON TABLE orbit_coordinators IS '{FORMAT}'",
@@ -69,14 +71,12 @@ def _in_family(parameter: str) -> str:
 
 # --- claims ---
 
-REGISTER: Final = """
-    INSERT INTO orbit_coordinators VALUES ($1, $2, 'orbit_coordinators'::regclass, false) ON CONFLICT DO NOTHING
-"""
-LOCK_COORDINATOR: Final = """
-    SELECT 'coordinator', log_id, origin <> tableoid, is_rewound FROM orbit_coordinators WHERE node = $1
+REGISTER: Final = f"INSERT INTO orbit_coordinators VALUES ($1, $2, {ORIGIN}, false) ON CONFLICT DO NOTHING"
+LOCK_COORDINATOR: Final = f"""
+    SELECT 'coordinator', log_id, origin <> {ORIGIN}, is_rewound FROM orbit_coordinators WHERE node = $1
     FOR NO KEY UPDATE
 """
-_FAMILY: Final = "(SELECT log_id FROM orbit_coordinators WHERE node = $1 AND origin = tableoid AND NOT is_rewound)"
+_FAMILY: Final = f"(SELECT log_id FROM orbit_coordinators WHERE node = $1 AND origin = {ORIGIN} AND NOT is_rewound)"
 CLAIM: Final = f"""
     WITH reused AS (
         UPDATE orbit_slots SET is_held = true, beat = 0, seen = now()
