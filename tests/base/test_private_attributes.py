@@ -21,6 +21,7 @@ import pytest
 from orbit_net._rpc.cancellation import names_scope
 from orbit_net._rpc.http2.hpack import TableEntries
 from orbit_net.details import ErrorInfo
+from support.postgres_server import PASSWORD, postgres
 from support.programs import output_of
 from support.tricks import OPTIONAL, REQUIRED
 
@@ -254,6 +255,25 @@ def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
     from pg8000.core import CoreConnection
 
     assert re.search(r"self\._sock = .*\.makefile\(", getsource(CoreConnection.__init__))
+
+
+@relies_on("_backend_key_data", "_in_transaction")
+@pytest.mark.once
+@pytest.mark.slow
+@pytest.mark.posix("needs PostgreSQL")
+def test_pg8000_keeps_the_process_id_and_the_transaction_status_that_the_server_has_sent():
+    """_cluster/transactions/postgres/drivers.py: detects a pooler, and a transaction that apply() has ended."""
+    from pg8000.dbapi import connect
+
+    with postgres() as server:
+        options = {"host": "127.0.0.1", "port": server.port, "database": "postgres", "password": PASSWORD}
+        with connect("orbit", ssl_context=False, **options) as connection:
+            cursor = connection.cursor()
+            cursor.execute("SELECT pg_backend_pid()")
+            assert cursor.fetchone() == [int.from_bytes(connection._backend_key_data[:4])]
+            assert connection._in_transaction is True
+            cursor.execute("ROLLBACK")
+            assert connection._in_transaction is False
 
 
 @relies_on("_listeners", "_DispatchServerEvents", "_DispatchChannelEvents")

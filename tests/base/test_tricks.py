@@ -209,7 +209,7 @@ def test_private_names_of_other_libraries_are_used_only_in_the_listed_modules():
 
 
 def test_listed_modules_exist():
-    assert tricks.OBSERVED.keys() | tricks.PLACEHOLDERS.keys() <= modules().keys()
+    assert {*tricks.OBSERVED, *tricks.PLACEHOLDERS, *tricks.INSTANCE_PATCHES} <= modules().keys()
 
 
 def test_event_loop_modules_are_not_taken_from_sys_modules():

@@ -3,8 +3,8 @@
 Further kinds are listed too: the search in an exception's text, the reading of source or code objects, observed calls,
 and placeholders passed to a hook.
 
-``tests/base/test_tricks.py`` fails if the package and these lists differ; it cannot find new observed calls or
-placeholders. Prefer a public interface to a new entry.
+``tests/base/test_tricks.py`` fails if the package and these lists differ; it cannot find new observed calls,
+placeholders or patches of an instance. Prefer a public interface to a new entry.
 Each private name also needs a probe in ``tests/base/test_private_attributes.py``.
 """
 
@@ -25,6 +25,11 @@ PATCHES = {
     "grpclib/_install.py": "replaces names in grpclib's modules, on request",
 }
 """Changes to a class or a module that belongs to another library or to the program."""
+
+INSTANCE_PATCHES = {
+    "_cluster/transactions/postgres/drivers.py": "replaces cursor, transaction and close on its own connections",
+}
+"""Changes to a single object of another library. The probe is ``cluster/transactions/postgres/test_apply.py``."""
 
 SOURCE = {
     "_cluster/transactions/participating/deletions.py": "parses a participant's apply, to warn of a missing return",
@@ -54,6 +59,7 @@ EXCEPTION_TEXTS = {
     "_cluster/node/configuration/sources.py": "takes the line number from tomllib's error",
     "_cluster/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
     "_cluster/state/postgres_connection.py": "rewords pg8000's error for a closed connection",
+    "_cluster/transactions/postgres/drivers.py": "finds why psycopg or PgBouncer cannot connect, which has no code",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
@@ -107,6 +113,7 @@ OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
     "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
     "_base/aio/threads.py": {"_reset_threadpool_after_fork"},
+    "_cluster/transactions/postgres/drivers.py": {"_backend_key_data", "_in_transaction"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
     "_rpc/codec/merging/betterproto.py": {"_betterproto"},
     "_rpc/codec/merging/buf.py": {"_from_binary", "_merge_from_binary"},

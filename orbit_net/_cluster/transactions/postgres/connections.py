@@ -50,7 +50,8 @@ class Connection:
     """
 
     def __init__(self, driver: Any) -> None:
-        if not (hasattr(driver, "cursor") and hasattr(driver, "autocommit")):
+        # The guard replaces methods, which the compiled connections of psycopg2 and sqlite3 do not allow.
+        if not all(hasattr(driver, name) for name in ("cursor", "close", "autocommit", "__dict__")):
             with suppress(Exception):
                 driver.close()
             raise ConfigurationError(
@@ -64,7 +65,8 @@ class Connection:
     def set_up(self, *, is_for_apply: bool) -> None:
         """Check the database, and create the table. Raises :class:`ConfigurationError` if a retry cannot help."""
         driver = self.guard.driver
-        [(self.isolation,)] = self.rows("SHOW transaction_isolation")
+        [(default_isolation,)] = self.rows("SHOW transaction_isolation")
+        self.isolation = drivers.chosen_isolation(driver) or default_isolation
         if not driver.autocommit:
             driver.commit()  # connect() may have run SET
             driver.autocommit = True

@@ -14,6 +14,15 @@ if TYPE_CHECKING:
 ENDED: Final = "apply() has committed or rolled back: only the coordinator may end the transaction"
 _PERMANENT: Final = ("28", "3D", "3F", "42")
 """SQLSTATE classes: invalid authorization, unknown database, unknown schema, and missing privileges."""
+_PERMANENT_TEXTS: Final = (
+    "authentication failed",
+    "certificate verify failed",
+    "does not exist",
+    "no password supplied",
+    "no pg_hba.conf entry",
+    "no such database",
+)
+"""The same causes without a code: psycopg has none for a failure to connect, and PgBouncer has one for all errors."""
 _NETWORK_ERRORS: Final = ("OperationalError", "InterfaceError")
 """The names that PEP 249 gives to the classes of a driver's own errors."""
 _STATEMENTS: Final = frozenset({"callproc", "copy", "executemany", "stream"})
@@ -34,6 +43,8 @@ def sqlstate(error: BaseException) -> str:
 
 def is_permanent(error: BaseException) -> bool:
     """Return whether a failure to connect needs a change of the program or of the database's configuration."""
+    if any(text in describe(error) for text in _PERMANENT_TEXTS):
+        return True
     if code := sqlstate(error):
         return code.startswith(_PERMANENT)
     if isinstance(error, (OrbitError, OSError)):
@@ -72,6 +83,12 @@ def announced_pid(driver: Any) -> int | None:
     return int.from_bytes(key[:4]) if key else getattr(driver, "pid", None)
 
 
+def chosen_isolation(driver: Any) -> str | None:
+    """Return the isolation level that the program has set on a connection of psycopg, if any."""
+    level = getattr(driver, "isolation_level", None)
+    return None if level is None else str(level.name).lower().replace("_", " ")
+
+
 def has_ended(driver: Any) -> bool:
     """Return whether the server has reported that no transaction is open."""
     if hasattr(driver, "info"):
@@ -82,7 +99,9 @@ def has_ended(driver: Any) -> bool:
 class Guard:
     """Keeps the statements of ``apply`` from running after its transaction has ended, when each would commit.
 
-    It replaces ``cursor`` on one connection, so that it also covers libraries that make their own cursors.
+    It replaces methods of one connection: ``cursor``, so that it also covers libraries that make their own cursors;
+    psycopg's ``transaction``, which would begin and commit another transaction; and ``close``, whose use would look
+    like an outage.
     """
 
     def __init__(self, driver: Any) -> None:
@@ -91,11 +110,19 @@ class Guard:
         self.driver = driver
         self.is_applying = False
         self._plain_cursor: Callable[..., Any] = driver.cursor
-        driver.cursor = self.cursor
+        self._plain_close: Callable[[], None] = driver.close
+        driver.cursor, driver.close = self.cursor, self._close
+        if hasattr(driver, "transaction"):
+            driver.transaction = partial(self.send, driver.transaction)
 
     def cursor(self, *args: Any, **options: Any) -> GuardedCursor:
         """Return a new cursor for the program."""
         return GuardedCursor(self._plain_cursor(*args, **options), self)
+
+    def _close(self) -> None:
+        if self.is_applying:
+            raise Misuse("apply() must not close its connection, as a with block does: the participant owns it")
+        self._plain_close()
 
     def own_cursor(self) -> Any:
         """Return a new cursor without the guard, whose rows are sequences."""
@@ -109,6 +136,11 @@ class Guard:
             raise Misuse("the cursor of apply() was used after that function had returned")
         if has_ended(self.driver):
             raise Misuse(ENDED)
+
+    def send(self, method: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        """Call a method of the driver that sends a statement, after :meth:`check`."""
+        self.check()
+        return method(*args, **options)
 
 
 class GuardedCursor:
@@ -131,13 +163,9 @@ class GuardedCursor:
         self._cursor.execute(*args, **options)
         return self
 
-    def _send(self, method: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        self._guard.check()
-        return method(*args, **options)
-
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._cursor, name)
-        return partial(self._send, found) if name in _STATEMENTS else found
+        return partial(self._guard.send, found) if name in _STATEMENTS else found
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._cursor, name, value)

@@ -48,6 +48,8 @@ _NOT_PREPARABLE: Final = {
 }
 _UNDEFINED: Final = "42704"
 """The SQLSTATE for a name that is not prepared."""
+_READ_ONLY: Final = "25006"
+"""The SQLSTATE for a write in a read-only transaction, which each one after that of ``apply`` is."""
 _BUSY: Final = "55000"
 """The SQLSTATE for a prepared transaction that another connection is finishing."""
 _MIN_IDLE: Final = 20.0
@@ -64,7 +66,7 @@ class Preparation:
     Attributes:
         has_lock: Whether the thread has taken the actor's lock.
         may_be_prepared: Whether it has come as far as PREPARE TRANSACTION.
-        is_known: Whether this process has seen that the transaction is prepared.
+        is_known: Whether this process has seen that the transaction is prepared, or has tried to prepare it.
         known_result: The result that it had then, if this process has computed it.
     """
 
@@ -101,6 +103,7 @@ class Preparation:
         self.may_be_prepared = self.may_be_prepared or self._choice.acquire(blocking=False)
         if not self.may_be_prepared:  # its Abort may have run, and then only a scan would release the locks
             raise TransactionRefused("the Prepare was cancelled")
+        self.is_known, self.known_result = True, result  # if the response is lost, this runs on another connection
         try:
             connection.execute(self._prepare(connection, result))
         except Exception as error:
@@ -133,7 +136,7 @@ class Preparation:
         except Exception as error:
             if sqlstate(error) == "25P02":
                 raise Misuse(_IGNORED) from None
-            if sqlstate(error) == _UNDEFINED and has_ended(guard.driver):  # the guard has failed a COMMIT
+            if sqlstate(error) in (_UNDEFINED, _READ_ONLY) and has_ended(guard.driver):  # a guard has stopped it
                 raise Misuse(ENDED) from None
             raise
         finally:
@@ -147,7 +150,8 @@ class Preparation:
         if result is not None:
             any_result, this_result = result_lock(self.name), result_lock(self.name, result)
             marks = f"SELECT pg_advisory_xact_lock({any_result}), pg_advisory_xact_lock({this_result}); "
-        return f"CLOSE orbit_guard; SET LOCAL ROLE {connection.role}; {marks}PREPARE TRANSACTION '{self.name}'"
+        # Not SET LOCAL: a role that apply() has set for the session would return, and fail the next Prepare.
+        return f"CLOSE orbit_guard; SET ROLE {connection.role}; {marks}PREPARE TRANSACTION '{self.name}'"
 
     def _repeated_vote(self, connection: Connection) -> TransactionVote | None:
         """Return the vote for a duplicate, or None if this Prepare is not one."""
