@@ -69,7 +69,8 @@ _SECTIONS = {
         "Links between nodes": "Link* OrbitConnectionService current_message",
     },
     "transactions": {
-        _MAIN: "TransactionNode TransactionCoordinator OpenTransaction Behaviour TransactionOperation *Attempt*",
+        _MAIN: "TransactionNode TransactionCoordinator OpenTransaction Behaviour PostgresParticipant "
+        "TransactionOperation *Attempt*",
         "Settings": "*Config",
         "Sans-IO cores": "*Core",
         "Participants": "*Participant* ActorState",

@@ -10,13 +10,14 @@ from pathlib import Path
 
 import anyio
 
+from orbit_net._cluster.transactions.postgres.database import DatabaseActor
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.net import TlsConfig
 from orbit_net.security import ClusterSecurity
 from orbit_net.server import Server
-from orbit_net.transactions import TransactionConfig, TransactionNode
+from orbit_net.transactions import PostgresParticipant, TransactionConfig, TransactionNode
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "orders"
 
@@ -40,9 +41,14 @@ def with_steps(node, method):
     return call
 
 
+def add_steps(node, kind):
+    for method in (kind.prepare, kind.commit, kind.abort):
+        setattr(kind, method.__name__, with_steps(node, method))
+
+
 async def main(name, settings):
     import shop
-    from accounts import Accounts
+    from accounts import change
     from quantities import Quantities
 
     ports = settings["ports"]
@@ -56,13 +62,13 @@ async def main(name, settings):
     if name == "shop":
         config = TransactionConfig(timeout=settings["timeout"], resend_max=2.0)
         opened = TransactionNode(NodeId(name), nodes, directory="shop", config=config, security=security)
+    elif name == "bank":
+        add_steps(name, DatabaseActor)
+        opened = TransactionNode(NodeId(name), nodes, directory="bank", security=security)
+        opened.register("Account", PostgresParticipant(settings["url"], change, lock_timeout=5))
     else:
-        if name == "stock":
-            participant = Quantities(shop.STOCK, "stock.db")
-        else:
-            participant = Accounts(shop.ACCOUNTS, shop.connector(settings["url"]))
-        for method in (participant.prepare, participant.commit, participant.abort):
-            setattr(participant, method.__name__, with_steps(name, method))
+        add_steps(name, Quantities)
+        participant = Quantities(shop.STOCK, "stock.db")
         opened = shop.participant_service(NodeId(name), nodes, participant, security)
 
     async with opened as node, Server([getattr(node, "service", node)], tls=tls) as server:

@@ -1,28 +1,21 @@
 """An order changes the stock in one service's database and a balance in another's, or neither.
 
-Both databases are SQLite. With the URL of a scratch database as the argument, the balances are in PostgreSQL.
+Both databases are SQLite. With the URL of a scratch database as the argument, a PostgresParticipant has the balances.
 All three nodes run in this process here. A real coordinator must keep its folder, which is temporary here.
 """
 
-# pg8000 has no type annotations.
-# pyright: reportMissingTypeStubs=false, reportUnknownVariableType=false
-
-import os
 import sqlite3
 import sys
 import tempfile
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from functools import partial
-from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote, urlsplit
 
 import anyio
 from quantities import SCHEMA, Quantities
 
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted
-from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NoKey
+from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NoKey, StringKey
 from orbit_net.security import ClusterSecurity
 from orbit_net.server import Server
 from orbit_net.transactions import (
@@ -32,59 +25,37 @@ from orbit_net.transactions import (
     TransactionService,
 )
 
-if TYPE_CHECKING:
-    from accounts import Accounts
-
 STOCK = AddressableReference("Stock", NoKey())
-ACCOUNTS = AddressableReference("Accounts", NoKey())
-ACTOR_TYPES = {"shop": (), "stock": ("Stock",), "bank": ("Accounts",)}
+ACTOR_TYPES = {"shop": (), "stock": ("Stock",), "bank": ("Account",)}
 PRICE = 30
 
-POSTGRESQL_SCHEMA = """
-CREATE TABLE IF NOT EXISTS accounts (key text PRIMARY KEY, amount bigint NOT NULL);
-CREATE TABLE IF NOT EXISTS commits (name text PRIMARY KEY, created timestamptz DEFAULT now());
-"""
+
+def account(customer: str) -> AddressableReference:
+    """Return the actor of a customer's balance."""
+    return AddressableReference("Account", StringKey(customer))
 
 
 async def order(shop: TransactionNode, customer: str, item: str, count: int) -> None:
     """Take items from the stock, and their price from the customer."""
     async with shop.coordinator.transaction() as transaction:
         await transaction.add_operation(STOCK, "change", {"key": item, "change": -count})
-        await transaction.add_operation(ACCOUNTS, "change", {"key": customer, "change": -count * PRICE})
+        await transaction.add_operation(account(customer), "change", {"key": customer, "change": -count * PRICE})
 
 
 @asynccontextmanager
 async def participant_service(
     node: NodeId,
     nodes: StaticNodeResolver,
-    participant: "Accounts | Quantities",
+    participant: Quantities,
     security: ClusterSecurity | None = None,
 ) -> AsyncGenerator[TransactionService]:
-    """Yield the gRPC service of a participant, which also finishes the transactions of an earlier process."""
+    """Yield the gRPC service of a participant on SQLite. It also finishes the transactions of an earlier process."""
     registry = ParticipantRegistry()
     registry.add(participant.actor, participant)
     sender = GrpcTransactionMessageSender(node, nodes, security=security)
     service = TransactionService(node, registry, sender=sender, resolver=nodes, security=security)
     async with sender, service.recovering(participant.prepared):
         yield service
-
-
-def connector(url: str) -> Callable[[], Any]:
-    """Return a function that connects to PostgreSQL. The password may be in $PGPASSWORD."""
-    from pg8000.native import Connection  # noqa: PLC0415 - SQLite alone needs no driver
-
-    parts = urlsplit(url)
-    if parts.scheme not in ("postgres", "postgresql") or not parts.username or not parts.hostname or parts.query:
-        raise SystemExit("the URL must have the form postgresql://USER@HOST:PORT/DATABASE")
-    return partial(
-        Connection,
-        unquote(parts.username),
-        password=unquote(parts.password or "") or os.environ.get("PGPASSWORD"),
-        host=parts.hostname,
-        port=parts.port or 5432,
-        database=unquote(parts.path[1:]) or None,
-        timeout=10,
-    )
 
 
 def create_sqlite(actor: AddressableReference, path: str, key: str, amount: int) -> Quantities:
@@ -95,34 +66,29 @@ def create_sqlite(actor: AddressableReference, path: str, key: str, amount: int)
     return Quantities(actor, path)
 
 
-def create_postgresql(actor: AddressableReference, url: str, key: str, amount: int) -> "Accounts":
-    """Create the tables with one row, and return their participant."""
-    from accounts import Accounts  # noqa: PLC0415 - SQLite alone needs no driver
-
-    connect = connector(url)
-    with connect() as database:
-        database.run(POSTGRESQL_SCHEMA)
-        database.run("INSERT INTO accounts VALUES (:key, :amount) ON CONFLICT DO NOTHING", key=key, amount=amount)
-    return Accounts(actor, connect)
-
-
 async def main() -> None:
     """Start the nodes, and place three orders."""
     nodes = StaticNodeResolver([])
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
-        stock = create_sqlite(STOCK, f"{folder}/stock.db", "lamp", 5)
-        accounts: Accounts | Quantities
-        if len(sys.argv) > 1:
-            accounts = create_postgresql(ACCOUNTS, sys.argv[1], "ann", 100)
-        else:
-            accounts = create_sqlite(ACCOUNTS, f"{folder}/bank.db", "ann", 100)
-
         shop = TransactionNode(NodeId("shop"), nodes, directory=f"{folder}/shop", strict_placement=True)
         await stack.enter_async_context(shop)
         services = {"shop": shop.service}
-        for name, participant in (("stock", stock), ("bank", accounts)):
-            services[name] = await stack.enter_async_context(participant_service(NodeId(name), nodes, participant))
+
+        stock = create_sqlite(STOCK, f"{folder}/stock.db", "lamp", 5)
+        services["stock"] = await stack.enter_async_context(participant_service(NodeId("stock"), nodes, stock))
+
+        if len(sys.argv) > 1:
+            from accounts import create_postgresql  # noqa: PLC0415 - SQLite alone needs no driver
+
+            bank = TransactionNode(NodeId("bank"), nodes, directory=f"{folder}/bank", strict_placement=True)
+            bank.register("Account", create_postgresql(sys.argv[1], "ann", 100))
+            await stack.enter_async_context(bank)
+            services["bank"] = bank.service
+        else:
+            balances = create_sqlite(account("ann"), f"{folder}/bank.db", "ann", 100)
+            services["bank"] = await stack.enter_async_context(participant_service(NodeId("bank"), nodes, balances))
+
         for name, service in services.items():
             server = await stack.enter_async_context(Server([service]))
             [address] = await server.listen("127.0.0.1:0")

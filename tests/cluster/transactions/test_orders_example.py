@@ -1,14 +1,13 @@
 """The example with SQLite and PostgreSQL keeps its totals when its processes are killed or delayed at each step."""
 
-import ast
 import importlib
 import json
-import re
 import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 
@@ -18,7 +17,7 @@ from orbit_net.transactions import TransactionId, TransactionOperation, Transact
 from support import orders_node
 from support.certificates import Authority
 from support.etcd_server import free_ports
-from support.postgres_server import PASSWORD, postgres
+from support.postgres_server import postgres
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("PostgreSQL is killed by a signal")]
 
@@ -26,8 +25,6 @@ NODES = ("shop", "stock", "bank")
 LAMPS, MONEY = 1_000, 100_000
 RECOVERY = 45
 """Seconds: several times the longest delay between two queries."""
-GUIDE = (orders_node.EXAMPLE.parents[1] / "cluster" / "own-database.md").read_text("utf-8")
-FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", GUIDE, re.DOTALL))
 STEPS = [f"{when} {method}" for method in ("prepare", "commit", "abort") for when in ("before", "after")]
 
 
@@ -57,7 +54,9 @@ class Deployment:
         self.price = example.PRICE
         self.database = server.new_database()
         self.url = server.url(self.database)
-        self.connect = example.create_postgresql(example.ACCOUNTS, self.url, "ann", MONEY).connect
+        accounts = importlib.import_module("accounts")
+        accounts.create_postgresql(self.url, "ann", MONEY)
+        self.connect = partial(accounts.connect, self.url)
         example.create_sqlite(example.STOCK, folder / "stock.db", "lamp", LAMPS)
         self.bank(f"BEGIN; PREPARE TRANSACTION '{self.database}'")
         self.processes = {}
@@ -250,11 +249,11 @@ def test_orders_are_atomic_with_a_delay_at_each_step(deploy, loop):
 
 
 @pytest.mark.anyio
-@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
-async def test_participants_of_one_transaction_share_a_database_and_ignore_duplicates(server, example, tmp_path, kind):
-    place = tmp_path / "both.db" if kind == "sqlite" else server.url(server.new_database())
-    create = getattr(example, f"create_{kind}")
-    both = [create(AddressableReference("A", StringKey(key)), place, key, 10) for key in ("o'hara", ":é%s\\")]
+async def test_participants_of_one_transaction_share_a_database_and_ignore_duplicates(example, tmp_path):
+    create = example.create_sqlite
+    both = [
+        create(AddressableReference("A", StringKey(key)), tmp_path / "both.db", key, 10) for key in ("o'hara", ":é%s\\")
+    ]
     first, second = (TransactionId.generate(NodeId("n" * 63)) for _ in range(2))
 
     async def take(participant, identity, amount):
@@ -282,35 +281,3 @@ def test_example_runs_on_postgresql_if_it_is_given_a_url(server):
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert (done.stdout.count("committed"), done.stderr) == (2, "")
     assert server.sql("SELECT amount FROM accounts", database) == "10"
-
-
-def logic_of(source):
-    """Return a program without its imports, annotations and docstrings."""
-    tree = ast.parse(source)
-    for node in ast.walk(tree):
-        node.annotation = node.returns = None
-        if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)):
-            body = node.body[1:] if ast.get_docstring(node) else node.body
-            node.body = [each for each in body if not isinstance(each, ast.ImportFrom)]
-    return ast.unparse(tree)
-
-
-def test_guide_shows_the_participant_of_the_example():
-    assert logic_of(FILES["accounts.py"]) == logic_of((orders_node.EXAMPLE / "accounts.py").read_text("utf-8"))
-
-
-def test_programs_of_the_guide_commit(server, tmp_path, monkeypatch):
-    server.sql("CREATE DATABASE bank")
-    server.sql(re.search(r"```sql\n(.*?)```", GUIDE, re.DOTALL)[1], "bank")
-    monkeypatch.setenv("PGUSER", "orbit")
-    monkeypatch.setenv("PGPASSWORD", PASSWORD)
-    ports = dict(zip(("5432", "50051", "50052"), (server.port, *free_ports(2)), strict=True))
-    for name, code in FILES.items():
-        (tmp_path / name).write_text(re.sub("|".join(ports), lambda port: str(ports[port[0]]), code), "utf-8")
-    with ExitStack() as stack:
-        for name in ("bank.py", "shop.py"):
-            process = subprocess.Popen([sys.executable, name], cwd=tmp_path, stdout=subprocess.PIPE, text=True)
-            stack.enter_context(process)
-            stack.callback(process.kill)
-        assert process.stdout.readline() == "committed\n"
-    assert server.sql("SELECT amount FROM accounts", "bank") == "70"

@@ -1,17 +1,17 @@
-"""One server for each module, and a database with fresh tables for each test."""
+"""One server for this folder, and a database with fresh tables for each test."""
 
 import pytest
 
 from support.postgres_bank import CONNECTIONS, PREPARED, Bank, fast_server
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def shared_server():
     with fast_server() as running:
         yield running
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def unused_databases():
     """Creating and deleting a database costs more than most tests, so the next test gets one that is not in use."""
     return []

@@ -1,0 +1,173 @@
+"""The programs and the SQL of docs/cluster/own-database.md, as the page has them."""
+
+import re
+import subprocess
+import sys
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from orbit_net.errors import TransactionAborted, TransactionRefused
+from orbit_net.transactions import Commit, TransactionOperation, TransactionVote, VoteKind
+from support.etcd_server import free_ports
+from support.postgres_bank import ANN, BOB, PREPARED, WAITING, account, manual_id, nodes, order, prepare
+from support.postgres_server import PASSWORD
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once, pytest.mark.posix("needs PostgreSQL")]
+
+GUIDE = (Path(__file__).parents[4] / "docs" / "cluster" / "own-database.md").read_text("utf-8")
+FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", GUIDE, re.DOTALL))
+SCHEMA, PRUNE, _, COMMITS = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+def loaded(source):
+    names = {}
+    exec(source, names)
+    return SimpleNamespace(**names)
+
+
+@pytest.mark.parametrize(
+    ("program", "printed"),
+    [("bank.py", "ann has 70"), pytest.param("own_bank.py", "ann has None", marks=pytest.mark.release)],
+)
+async def test_programs_commit(bank, tmp_path, monkeypatch, program, printed):
+    bank.sql(f"DROP TABLE accounts; {SCHEMA}{COMMITS}")
+    monkeypatch.setenv("BANK_DATABASE", f"postgresql://orbit@127.0.0.1:{bank.server.port}/{bank.name}")
+    monkeypatch.setenv("PGUSER", "orbit")
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    changes = dict(zip(("5432", "50051", "50052"), map(str, (bank.server.port, *free_ports(2))), strict=True))
+    changes['database="bank"'] = f'database="{bank.name}"'
+    for name, code in FILES.items():
+        (tmp_path / name).write_text(re.sub("|".join(changes), lambda found: changes[found[0]], code), "utf-8")
+    with ExitStack() as stack:
+        for name in (program, "shop.py"):
+            process = subprocess.Popen([sys.executable, name], cwd=tmp_path, stdout=subprocess.PIPE, text=True)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+        assert process.stdout.readline() == f"{printed}\n"
+        assert await bank.balances() == {"ann": 70}
+
+
+@pytest.mark.parametrize(
+    ("driver", "anyio_backend"), [("string", "trio"), ("pg8000", "asyncio"), ("psycopg", "asyncio")]
+)
+async def test_sqlalchemy_recipe_works_within_the_transaction(bank, driver, monkeypatch, caplog):
+    from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+
+    class Base(DeclarativeBase):
+        pass
+
+    class Account(Base):
+        __tablename__ = "accounts"
+        key: Mapped[str] = mapped_column(primary_key=True)
+        amount: Mapped[int]
+
+    monkeypatch.setitem(sys.modules, "models", SimpleNamespace(Account=Account))
+    source = FILES["orm.py"].replace("+pg8000", "+psycopg") if driver == "psycopg" else FILES["orm.py"]
+    assert len([line for line in source.splitlines() if line]) < 20
+    async with nodes(bank.connector(driver), loaded(source).change, lock_timeout=0.2) as [node]:
+        assert (await order(node, {ANN: -30, BOB: 30})).states == {ANN: "70", BOB: "130"}
+        with pytest.raises(TransactionAborted, match="not enough money"):
+            await order(node, {ANN: -71, BOB: 71})
+        with bank.session() as other:
+            other.run("BEGIN; SELECT FROM accounts WHERE key = 'ann' FOR UPDATE")
+            with pytest.raises(TransactionAborted, match="lock timeout") as caught:
+                await order(node, {ANN: 1})
+            assert caught.value.retryable
+        bank.sql("ALTER TABLE accounts ADD CHECK (amount < 1000)")
+        with pytest.raises(TransactionAborted, match="a constraint"):
+            await order(node, {ANN: 1000})
+        await order(node, {ANN: 1, BOB: -1})
+        assert await bank.balances() == {"ann": 71, "bob": 129}
+    assert caplog.messages == []
+
+
+async def test_pruning_waits_for_no_vote_and_makes_only_old_commits_unknown(bank):
+    old, recent, in_doubt = manual_id(), manual_id(), manual_id()
+    async with nodes(bank.url) as [node]:
+        for identity in (old, recent):
+            await prepare(node, identity)
+            await node.sender.send_message(ANN, Commit(identity))
+        await prepare(node, in_doubt)
+        bank.sql("UPDATE orbit_commits SET created = now() - interval '31 days' WHERE name = :n", n=old.to_name(ANN))
+        bank.sql(PRUNE)
+        assert bank.sql("SELECT name FROM orbit_commits") == [[recent.to_name(ANN)]]
+        for identity in (recent, in_doubt):
+            await node.sender.send_message(ANN, Commit(identity))
+        with pytest.raises(TransactionRefused, match="neither prepared nor committed"):
+            await node.sender.send_message(ANN, Commit(old))
+        assert await bank.balances() == {"ann": 115, "bob": 100}
+
+
+# --- the hand-written participant --------------------------------------------------------------------
+
+
+def hand_written(bank, actor=ANN, *, port=None, edit=("", "")):
+    """Return the guide's participant, after a reader's ``edit`` of its source."""
+    from pg8000.native import Connection
+
+    assert edit[0] in FILES["accounts.py"]
+    options = {"host": "127.0.0.1", "port": port or bank.server.port, "database": bank.name, "ssl_context": False}
+    return loaded(FILES["accounts.py"].replace(*edit)).Accounts(actor, partial(Connection, "orbit", **options))
+
+
+async def vote(participant, identity, amount):
+    return await participant.prepare(identity, [TransactionOperation("1", participant.actor, "change", amount)], 5)
+
+
+async def test_hand_written_participant_ignores_duplicates(bank):
+    key, first, second = "o'hara :é%s\\", manual_id(), manual_id()
+    bank.sql(COMMITS)
+    bank.sql("INSERT INTO accounts VALUES (:key, 10)", key=key)
+    participant = hand_written(bank, account(key))
+    for _ in range(2):
+        assert await vote(participant, first, -4) == TransactionVote.yes()
+    for _ in range(2):
+        await participant.commit(first)
+        assert await vote(participant, first, -4) == TransactionVote.yes()
+    with pytest.raises(TransactionRefused, match="not enough"):
+        await vote(participant, second, -7)
+    assert await vote(participant, second, -6) == TransactionVote.yes()
+    await participant.abort(second, "")
+    with pytest.raises(TransactionRefused, match="rolled back"):
+        await participant.commit(second)
+    assert (await bank.balances())[key] == 6
+
+
+async def test_hand_written_participant_takes_turns_if_it_reads_and_then_writes(bank):
+    read = "database.run(\"SELECT amount FROM accounts WHERE key = 'ann'\")[0][0]"
+    write = "database.run(\"UPDATE accounts SET amount = :n WHERE key = 'ann' RETURNING key\", n=1 + " + read + ")"
+    edit = "database.run(CHANGE, key=str(self.actor.key), change=operation.operation_data)", write
+    bank.sql(COMMITS)
+    participant, first, second = hand_written(bank, edit=edit), manual_id(), manual_id()
+    await vote(participant, first, 1)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(vote, participant, second, 1)
+        await bank.wait_for(WAITING, [[1]])
+        await participant.commit(first)
+    await participant.commit(second)
+    assert await bank.balances() == {"ann": 102, "bob": 100}
+
+
+async def test_hand_written_participant_reports_a_conflict_an_outage_and_a_silent_rollback(bank, free_tcp_port):
+    bank.sql(COMMITS)
+    with bank.session() as other:
+        other.run("BEGIN; SELECT FROM accounts FOR UPDATE")
+        conflict = await vote(hand_written(bank, edit=("'2s'", "'10ms'")), manual_id(), 1)
+    outage = await vote(hand_written(bank, port=free_tcp_port), manual_id(), 1)
+    silent = await vote(hand_written(bank, edit=("PREPARE TRANSACTION", "ROLLBACK --")), manual_id(), 1)
+    assert [(each.kind, each.retryable) for each in (conflict, outage, silent)] == [
+        (VoteKind.NO, True),
+        (VoteKind.UNCERTAIN, True),
+        (VoteKind.NO, False),
+    ]
+    assert bank.sql(PREPARED) == []
