@@ -405,6 +405,23 @@ async def test_host_of_other_types_may_be_left_out_and_is_logged_if_they_are_sti
     assert ("former node 'default:b'" in caplog.text) == bool(successors)
 
 
+async def test_service_with_other_types_may_be_left_out_after_a_move_with_it(tmp_path):
+    stock = orbit.NodeInfo(orbit.NodeId("s"), "127.0.0.1", 1, orbit.NodeCapabilities(("Stock",)))
+    item = orbit.AddressableReference("Stock", orbit.StringKey("item"))
+    node = TransactionNode(stock.id, StaticNodeResolver([stock]), directory=tmp_path / "s")
+    node.register("Stock", Balance())
+    async with Server([node.service]) as server, node:
+        port = int((await server.listen("127.0.0.1:0"))[0].rpartition(":")[2])
+        node.sender.resolver.add(orbit.NodeInfo(stock.id, "127.0.0.1", port, stock.capabilities))
+        async with node.coordinator.transaction() as transaction:
+            await transaction.add_operation(item, "pay", 1)
+    await pay(tmp_path, "a")
+    await move_states(folders(tmp_path, "abs"), StaticNodeResolver([entry("a"), entry("b"), stock]), new=[B])
+    assert read_hosts(tmp_path / "a" / "votes")["default:s"].log_id
+    assert await move_states(folders(tmp_path, "abc"), listing("abc"), new=[C]) > 0
+    assert await balances(tmp_path, "abc") == [0] * 20
+
+
 async def test_removed_node_can_return_after_other_moves(tmp_path):
     await pay(tmp_path, "abc")
     for old, new in [("abc", "ab"), ("ab", "a"), ("ac", "ac")]:

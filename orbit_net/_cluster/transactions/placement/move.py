@@ -183,7 +183,8 @@ def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> 
         for name, host in folder.hosts.items():
             if name in names:
                 continue
-            if host.log_id or host.types & stored_types:
+            is_other_service = host.types and not host.types & listed_types
+            if host.types & stored_types or (host.log_id and not is_other_service):
                 raise ConfigurationError(
                     f"cannot move states: folders has no entry for {quoted(name)}, which has been listed with "
                     f"{folder.node}. Add its folder, even if the node is being removed. If it has none, delete "
@@ -209,7 +210,7 @@ def _check_none_replaced(folders: Mapping[NodeId, _Folder], new: Collection[Node
                 raise ConfigurationError(
                     f"cannot move states: the last move has left the states of {node} in {host.folder}, and "
                     f"{folder.path} has another vote log. Pass that folder, or put it in this one's place. If it is "
-                    "lost, list the node in new="
+                    "lost or obsolete, remove it and list the node in new="
                 )
             _log.warning("moving states without those that the last move has left for %s in %s", node, host.folder)
 
