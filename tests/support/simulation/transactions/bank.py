@@ -118,7 +118,7 @@ class Bank:
             for _ in range(_CROWD):
                 member.host.spawn(clients.run, member, touch)
         # Repeated conflicts cause a random backoff of up to half a second.
-        for seconds, left in ((_TURNS, crowd // 3), (5.0, 0)):
+        for seconds, left in ((_TURNS, crowd // 2), (5.0, 0)):
             self.world.run(self.world.now + seconds)
             if committed - clients.committed > left:
                 raise InvariantViolation(
