@@ -38,7 +38,7 @@ lint: .venv-full/installed ## check style and import layers
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports --no-cache
 
-types: .venv-full/installed node-tools ## run mypy and pyright
+types: .venv-full/group-integrations node-tools ## run mypy and pyright
 	$(BIN)/mypy
 	@if [ -e .tools/node/installed ]; then .tools/node/node_modules/.bin/pyright; fi
 
