@@ -108,6 +108,8 @@ def parse(text: str) -> ConnectionString:
     text = text.strip(whitespace)
     if url := _URL.fullmatch(re.sub(r"[\t\r\n]", "", text)):
         return _parse_url(*url.groups())
+    if driver := re.match(r"postgres(?:ql)?(\+\w+)://", text):
+        raise ConfigurationError(f"it does not start with postgresql://; remove SQLAlchemy's {driver[1]}")
     if re.match(r"[\w+:]+://", text) or "=" not in text:
         raise ConfigurationError("it neither starts with postgresql:// nor consists of keyword=value pairs")
     parameters: dict[str, str] = {}

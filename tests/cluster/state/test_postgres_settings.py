@@ -103,6 +103,7 @@ def test_libpq_and_cloud_provider_connection_strings_are_parsed(text, expected):
         ("postgresql://u:s3cret", "host or port is invalid"),
         ("postgresql://u@h?password=a&s3cret=b", "percent-encode"),
         ("postgresql://u:s3cret%00@h", "password must be text without NUL"),
+        ("postgresql+psycopg://u:s3cret@h/d", "remove SQLAlchemy's"),
         ("jdbc:postgresql://h/d?password=s3cret", "neither starts with postgresql://"),
         ("password=a s3cret", "character 12"),
         ("password='s3cret", "character 1:"),

@@ -54,8 +54,9 @@ class Connection:
         if not all(hasattr(driver, name) for name in ("cursor", "close", "autocommit", "__dict__")):
             with suppress(Exception):
                 driver.close()
+            kind = f"{type(driver).__module__}.{type(driver).__name__}".removeprefix("builtins.")
             raise ConfigurationError(
-                f"connect() returned a {type(driver).__name__}; it must return a connection of pg8000.dbapi or psycopg"
+                f"connect() returned a {kind}; it must return a connection of pg8000.dbapi or psycopg"
             )
         self.guard = drivers.Guard(driver)
         self._cursor = self.guard.own_cursor()

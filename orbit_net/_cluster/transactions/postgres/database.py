@@ -18,7 +18,7 @@ from orbit_net._cluster.transactions.core.messages import StateKind, Transaction
 from orbit_net._cluster.transactions.core.read import is_read
 from orbit_net._cluster.transactions.postgres import steps
 from orbit_net._cluster.transactions.postgres.connections import Connections, Outage
-from orbit_net._cluster.transactions.postgres.drivers import Misuse, sqlstate
+from orbit_net._cluster.transactions.postgres.drivers import CONSTRAINT, Misuse, constraint_of, sqlstate
 from orbit_net._cluster.transactions.postgres.format import actor_lock, prepared_name
 from orbit_net._cluster.transactions.transaction_id import TransactionId, reference_of
 from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed, TransactionRefused
@@ -47,8 +47,6 @@ _RETRYABLE: Final = {
     "55P03": "a lock timeout",
     "53200": "the database is out of memory or at max_prepared_transactions",
 }
-_CONSTRAINT: Final = "23"
-"""The SQLSTATE class of violated constraints."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -177,8 +175,9 @@ class Database:
         code = sqlstate(error)
         if code in _RETRYABLE:
             return TransactionVote.no(f"{_RETRYABLE[code]} (SQLSTATE {code})", retryable=True)
-        if code.startswith(_CONSTRAINT):  # the error's text may quote stored data
-            return TransactionVote.no(f"a constraint forbids the change (SQLSTATE {code})")
+        if code.startswith(CONSTRAINT):
+            cause = f"{constraint_of(error)}, SQLSTATE {code}".removeprefix(", ")
+            return TransactionVote.no(f"a constraint forbids the change ({cause})")
         return None
 
     async def finish(self, identity: TransactionId, actor: AddressableReference, *, commit: bool) -> None:

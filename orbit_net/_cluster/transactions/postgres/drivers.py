@@ -12,6 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 ENDED: Final = "apply() has committed or rolled back: only the coordinator may end the transaction"
+CLOSED: Final = "apply() must not close its connection, as a with block does: the participant owns it"
+CONSTRAINT: Final = "23"
+"""The SQLSTATE class of violated constraints."""
 _PERMANENT: Final = ("28", "3D", "3F", "42")
 """SQLSTATE classes: invalid authorization, unknown database, unknown schema, and missing privileges."""
 _PERMANENT_TEXTS: Final = (
@@ -41,6 +44,15 @@ def sqlstate(error: BaseException) -> str:
     return code if isinstance(code, str) else ""
 
 
+def constraint_of(error: BaseException) -> str:
+    """Return the name of a violated constraint, or of the column for NOT NULL. The error's text may quote data."""
+    error = getattr(error, "orig", None) or error
+    if isinstance(fields := error.args[0], dict):
+        return str(fields.get("n") or fields.get("c") or "")
+    details = getattr(error, "diag", None)
+    return str((details and (details.constraint_name or details.column_name)) or "")
+
+
 def is_permanent(error: BaseException) -> bool:
     """Return whether a failure to connect needs a change of the program or of the database's configuration."""
     if any(text in describe(error) for text in _PERMANENT_TEXTS):
@@ -67,6 +79,8 @@ def describe(error: BaseException) -> str:
         return describe(error.__cause__)
     if str(error).startswith(("connection failed:", "connection timeout", "consuming input failed:")):
         return str(error).partition("\n")[0]  # psycopg has parsed the string, and resolved its host
+    if str(error).startswith(('missing "="', "invalid connection option", "invalid URI")):
+        return "psycopg cannot parse the connection string, which starts with postgresql:// or has keyword=value pairs"
     return type(error).__name__
 
 
@@ -108,7 +122,7 @@ class Guard:
         if isinstance(getattr(driver.cursor, "__self__", None), Guard):
             raise ConfigurationError("connect() returned a connection that is in use: it must open a new one each time")
         self.driver = driver
-        self.is_applying = False
+        self.is_applying = self.was_closed = False
         self._plain_cursor: Callable[..., Any] = driver.cursor
         self._plain_close: Callable[[], None] = driver.close
         driver.cursor, driver.close = self.cursor, self._close
@@ -121,8 +135,9 @@ class Guard:
 
     def _close(self) -> None:
         if self.is_applying:
-            raise Misuse("apply() must not close its connection, as a with block does: the participant owns it")
-        self._plain_close()
+            self.was_closed = True  # no error yet: SQLAlchemy closes a connection that has failed
+        else:
+            self._plain_close()
 
     def own_cursor(self) -> Any:
         """Return a new cursor without the guard, whose rows are sequences."""
@@ -134,13 +149,22 @@ class Guard:
         """Raise :class:`Misuse` unless the transaction of ``apply`` is open."""
         if not self.is_applying:
             raise Misuse("the cursor of apply() was used after that function had returned")
+        if self.was_closed:
+            raise Misuse(CLOSED)
         if has_ended(self.driver):
             raise Misuse(ENDED)
 
     def send(self, method: Callable[..., Any], *args: Any, **options: Any) -> Any:
         """Call a method of the driver that sends a statement, after :meth:`check`."""
         self.check()
-        return method(*args, **options)
+        try:
+            return method(*args, **options)
+        except Exception as error:
+            if type(error).__name__ == "DatabaseError" and sqlstate(error).startswith(CONSTRAINT):
+                from pg8000.dbapi import IntegrityError  # noqa: PLC0415 - only this driver lacks the usual subclass
+
+                raise IntegrityError(*error.args) from None
+            raise
 
 
 class GuardedCursor:
@@ -159,8 +183,7 @@ class GuardedCursor:
 
     def execute(self, *args: Any, **options: Any) -> Self:
         """Execute a statement, and return this cursor."""
-        self._guard.check()
-        self._cursor.execute(*args, **options)
+        self._guard.send(self._cursor.execute, *args, **options)
         return self
 
     def __getattr__(self, name: str) -> Any:

@@ -127,12 +127,13 @@ class Preparation:
     def _apply(self, settings: Settings, connection: Connection) -> str | None:
         """Call ``apply`` for each operation, and return the last result as JSON."""
         guard, last = connection.guard, None
-        guard.is_applying = True
+        guard.is_applying, guard.was_closed = True, False
         try:
             for operation in self.operations:
                 result = completed("apply", settings.apply(guard.cursor(), operation))
                 if result is not None and not isinstance(result, GuardedCursor):  # as from a lambda with execute()
                     last = _json_of(result)
+            guard.check()
         except Exception as error:
             if sqlstate(error) == "25P02":
                 raise Misuse(_IGNORED) from None
@@ -141,8 +142,6 @@ class Preparation:
             raise
         finally:
             guard.is_applying = False
-        if has_ended(guard.driver):
-            raise Misuse(ENDED)
         return last
 
     def _prepare(self, connection: Connection, result: str | None) -> str:

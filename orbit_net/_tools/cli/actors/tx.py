@@ -2,6 +2,7 @@
 
 import json as json_format
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Annotated, Any
 
 import anyio
@@ -15,7 +16,7 @@ from orbit_net._tools.cli.etcd.homes import ask_homes
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json, Target
-from orbit_net.errors import RpcError
+from orbit_net.errors import DecodeError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import (
     ListTransactionsRequest,
@@ -153,6 +154,8 @@ def resolve(
 
 def _find(target: str, connection: ConnectionOptions, identity: str) -> list[OpenTransactionReport]:
     """Return the node's coordinator and participant records of the one transaction with this ID prefix."""
+    with suppress(DecodeError):  # the name that a database lists
+        identity = TransactionId.from_name(identity)[0].id
     request = ListTransactionsRequest(id_prefix=argument_text(identity))
     answer = _ask(target, connection, lambda stub: stub.list_transactions(request))
     # A node of an earlier release ignores the prefix.

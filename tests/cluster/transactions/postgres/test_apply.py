@@ -48,7 +48,7 @@ async def test_transaction_changes_the_database_and_a_built_in_participant_or_ne
         await order(node, {ANN: -30, BOB: 30, VISITS: 1})
         with pytest.raises(TransactionAborted, match="no such account"):
             await order(node, {ANN: -1, account("eve"): 1, VISITS: 1})
-        with pytest.raises(TransactionAborted, match=r"a constraint forbids the change \(SQLSTATE 23514\)") as caught:
+        with pytest.raises(TransactionAborted, match=r"\(accounts_amount_check, SQLSTATE 23514\)") as caught:
             await order(node, {ANN: -71, BOB: 71, VISITS: 1})
         assert not caught.value.retryable
         assert (await bank.balances(), node.state(VISITS)) == ({"ann": 70, "bob": 130}, 1)

@@ -3,7 +3,7 @@
 import re
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -57,10 +57,8 @@ async def test_programs_commit(bank, tmp_path, monkeypatch, program, printed):
         assert await bank.balances() == {"ann": 70}
 
 
-@pytest.mark.parametrize(
-    ("driver", "anyio_backend"), [("string", "trio"), ("pg8000", "asyncio"), ("psycopg", "asyncio")]
-)
-async def test_sqlalchemy_recipe_works_within_the_transaction(bank, driver, monkeypatch, caplog):
+@pytest.fixture
+def orm(driver, monkeypatch):
     from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
     class Base(DeclarativeBase):
@@ -72,9 +70,65 @@ async def test_sqlalchemy_recipe_works_within_the_transaction(bank, driver, monk
         amount: Mapped[int]
 
     monkeypatch.setitem(sys.modules, "models", SimpleNamespace(Account=Account))
-    source = FILES["orm.py"].replace("+pg8000", "+psycopg") if driver == "psycopg" else FILES["orm.py"]
-    assert len([line for line in source.splitlines() if line]) < 20
-    async with nodes(bank.connector(driver), loaded(source).change, lock_timeout=0.2) as [node]:
+    dialect = "+psycopg" if driver == "psycopg" else "+pg8000"
+    monkeypatch.setitem(sys.modules, "sessions", loaded(FILES["sessions.py"].replace("+pg8000", dialect)))
+    return loaded(FILES["orm.py"])
+
+
+@pytest.mark.parametrize("driver", ["string", "psycopg"])
+async def test_sqlalchemy_recipe_commits_no_part_of_a_failed_session(bank, driver, orm, caplog):
+    from sqlalchemy import insert, text
+    from sqlalchemy.exc import IntegrityError
+
+    def swallow(session):
+        with suppress(IntegrityError):
+            session.add(orm.Account(key="bob", amount=0))
+            session.flush()
+
+    def swallow_statement(session):
+        with suppress(IntegrityError):
+            session.execute(insert(orm.Account).values(key="bob", amount=0))
+
+    def swallow_in_savepoint(session):
+        with suppress(IntegrityError), session.begin_nested():
+            session.add(orm.Account(key="bob", amount=0))
+
+    def roll_back_and_write(session):
+        session.rollback()
+        session.get(orm.Account, "bob").amount = 0
+        session.commit()
+
+    def lose_connection(session):
+        steps.clear()
+        session.execute(text("SELECT pg_terminate_backend(pg_backend_pid())"))
+
+    @orm.with_session
+    def apply(session, operation):
+        session.get(orm.Account, "ann").amount += 1
+        session.flush()
+        for step in steps:
+            step(session)
+
+    async with nodes(bank.connector(driver), apply, connections=1) as [node]:
+        for mistake in (swallow, swallow_statement, lambda session: session.rollback(), roll_back_and_write):
+            steps = [mistake]
+            with pytest.raises(TransactionAborted):
+                await order(node, {ANN: 1})
+            assert await bank.balances() == {"ann": 100, "bob": 100}
+        caplog.clear()
+        for steps in ([swallow_in_savepoint], [lambda session: session.commit()], [lose_connection]):  # noqa: B007
+            async for attempt in node.coordinator.attempts():
+                async with attempt as transaction:
+                    await transaction.add_operation(ANN, "change", 1)
+        assert await bank.balances() == {"ann": 103, "bob": 100}
+    assert [record.getMessage() for record in caplog.records if record.levelname == "ERROR"] == []
+
+
+@pytest.mark.parametrize(
+    ("driver", "anyio_backend"), [("string", "trio"), ("pg8000", "asyncio"), ("psycopg", "asyncio")]
+)
+async def test_sqlalchemy_recipe_works_within_the_transaction(bank, driver, orm, caplog):
+    async with nodes(bank.connector(driver), orm.change, lock_timeout=0.2) as [node]:
         assert (await order(node, {ANN: -30, BOB: 30})).states == {ANN: "70", BOB: "130"}
         with pytest.raises(TransactionAborted, match="not enough money"):
             await order(node, {ANN: -71, BOB: 71})
@@ -84,7 +138,7 @@ async def test_sqlalchemy_recipe_works_within_the_transaction(bank, driver, monk
                 await order(node, {ANN: 1})
             assert caught.value.retryable
         bank.sql("ALTER TABLE accounts ADD CHECK (amount < 1000)")
-        with pytest.raises(TransactionAborted, match="a constraint"):
+        with pytest.raises(TransactionAborted, match="accounts_amount_check"):
             await order(node, {ANN: 1000})
         await order(node, {ANN: 1, BOB: -1})
         assert await bank.balances() == {"ann": 71, "bob": 129}

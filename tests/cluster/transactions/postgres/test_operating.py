@@ -72,7 +72,7 @@ async def test_orbit_node_hosts_it_and_its_operator_ends_a_transaction_in_doubt(
             await until(lambda: node.transactions.service.in_doubt_transactions == [lost] and in_doubt(metrics) == 1)
             [_, row] = (await command("list", "--in-doubt")).splitlines()
             assert (row.split()[0], row.split()[-1]) == (lost.id, "Account/bob")
-            assert await command("outcome", lost.id[:8]) == "a: prepared\n"
+            assert await command("outcome", lost.to_name(BOB)) == "a: prepared\n"
             bank.sql("INSERT INTO orbit_commits VALUES (:name)", name=lost.to_name(ANN))  # its other part
             assert await command("outcome", lost.id[:8]) == "a: committed\n"
             assert await command("resolve", lost.id[:8], "--commit") == f"{lost.id} is committed for Account/bob\n"
