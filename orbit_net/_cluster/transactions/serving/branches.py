@@ -74,6 +74,8 @@ class Branch:
     decided_at: float = inf
     may_be_prepared: bool = False
     was_scanned: bool = False
+    was_executed: bool = False
+    """Whether a decision has succeeded while a ``prepare`` was running."""
     is_disconnected: Callable[[], bool] | None = None
 
     @property
@@ -176,7 +178,7 @@ class Branches:
         branch = self.unfinished.get(key)
         if branch is None:
             return
-        branch.decision, branch.voted_at, branch.decided_at = None, inf, inf
+        branch.decision, branch.voted_at, branch.decided_at, branch.was_executed = None, inf, inf, False
         self.unfinished.move_to_end(key)
         if not branch.preparing:  # a query in flight holds the old object, so its response is ignored
             self.unfinished[key] = replace(branch, deciding=0, was_scanned=False)

@@ -53,6 +53,9 @@ OWN_BUGS = {
     "a resent Abort runs during another transaction": Bug(
         Recovery, "_check_resent_abort", "if obstacles:", "if False:"
     ),
+    "a resent Abort that has succeeded runs during a prepare": Bug(
+        Recovery, "_check_resent_abort", "not branch.was_executed", "True", seed=313238778
+    ),
 }
 
 
