@@ -160,8 +160,9 @@ class Guard:
         try:
             return method(*args, **options)
         except Exception as error:
+            # Only pg8000 lacks the usual subclass, by which SQLAlchemy chooses its own.
             if type(error).__name__ == "DatabaseError" and sqlstate(error).startswith(CONSTRAINT):
-                from pg8000.dbapi import IntegrityError  # noqa: PLC0415 - only this driver lacks the usual subclass
+                from pg8000.dbapi import IntegrityError  # type: ignore[import-untyped]  # noqa: PLC0415 - an extra
 
                 raise IntegrityError(*error.args) from None
             raise
