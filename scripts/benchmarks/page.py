@@ -190,6 +190,7 @@ _BULK = {"64 KiB": _relative("pipelined-64kib"), "1 MiB": _relative("pipelined-1
 _START = {"CPU": _relative("start", ["cpu_ms"], " ms"), "elapsed": _relative("start", ["wall_ms"], " ms")}
 _WEB = {"one at a time": "one-string", "16 in flight": "string"}
 _CALLERS = {"1 caller": "one", "64 callers": "many"}
+_DATABASES = {"1 caller": "one", "32 callers": "many", "hot account": "hot"}
 _TRANSFERS = {**_CALLERS, "hot account": "hot"}
 
 TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
@@ -589,6 +590,20 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         {title: _relative(work, ["total_us"]) for title, work in _TRANSFERS.items()}
         | {"1 caller, coordinator/participants": _relative("one")}
         | {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _TRANSFERS.items()},
+    ),
+    "postgres": (
+        "Transactions between PostgreSQL databases",
+        """A transaction updates one row in each of two databases of one server, through a service for each. A third
+        process has the coordinator and the callers. All programs use pg8000 in threads, make the decision durable, and
+        wait for both commits. With a *hot account*, 32 callers change the same rows. The CPU time is that of the three
+        Python processes. The balances are checked after each sample.
+
+        - *grpcio* is a plain two-phase commit on `grpc.aio`, without recovery, resending or detection of duplicates.
+        - *orbit_net* has a `PostgresParticipant` for each database, and the coordinator's log in a folder.
+        - *shared log* has that log in the first database, and one replica.
+        - *two replicas* adds an idle one, so the actors are prepared one by one.""",
+        {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _DATABASES.items()}
+        | {f"{title}, CPU": _relative(work, ["total_us"]) for title, work in _DATABASES.items()},
     ),
 }
 """By section: the title, the text and the columns."""

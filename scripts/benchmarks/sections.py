@@ -281,4 +281,16 @@ SECTIONS = {
         has_protos=True,
         max_repetitions=15,
     ),
+    "postgres": Section(
+        ("one", "many", "hot"),
+        [
+            Peer("grpcio", "benchmarks.whole.transfers", argument="transfers_grpcio"),
+            *_loops("orbit_net", "benchmarks.whole.transfers", argument="transfers_orbit"),
+            Peer("shared log, asyncio", "benchmarks.whole.transfers", argument="transfers_orbit shared"),
+            Peer("two replicas, asyncio", "benchmarks.whole.transfers", argument="transfers_orbit replicas"),
+        ],
+        stretch=2.4,
+        has_protos=True,
+        max_repetitions=11,
+    ),
 }

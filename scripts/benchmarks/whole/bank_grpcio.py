@@ -22,7 +22,7 @@ from .bank import PAYEE, PAYER, TIMEOUT, commands
 from .nodes import Place
 
 
-class _Log:
+class Log:
     """A file with group commit: the records that arrive during a write form the next batch."""
 
     def __init__(self, file: int) -> None:
@@ -56,7 +56,7 @@ class _Log:
 
 
 class _Participant:
-    def __init__(self, log: _Log) -> None:
+    def __init__(self, log: Log) -> None:
         self.balances: Counter[str] = Counter()
         self._log = log
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -98,7 +98,7 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
     async with AsyncExitStack() as stack:
         file = os.open(Path(place.folder, "log"), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         stack.callback(os.close, file)
-        log = _Log(file)
+        log = Log(file)
         participant, server = _Participant(log), aio.server()
         add_BankServicer_to_server(participant, server)
         server.add_insecure_port(place.address())
