@@ -243,6 +243,7 @@ class CoordinatorReplica(TransactionCoordinator):
             self._is_sweep_due = False
             fences = current_backend().clock() >= self._connected_at + SILENCE
             work.sweep = Sweep(core.adopted(), self._refusals, fences)
+        began = current_backend().clock()
         try:
             result = await self._shared_log.run(work)
         except StorageError:
@@ -253,6 +254,7 @@ class CoordinatorReplica(TransactionCoordinator):
             _log.warning("another replica of %s has taken this one for dead; its undecided work aborts", self.node_id)
             self._has_slot, self._is_sweep_due = False, True
             return
+        core.heard_at = began
         self._on_result(work, result, former)
         for query, state in zip(queries, result.states[len(former) :], strict=True):
             self._queries.pop(query, None)

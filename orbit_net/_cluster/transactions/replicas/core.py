@@ -19,7 +19,7 @@ from orbit_net._cluster.transactions.core.commits import first_number
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.records import Failed, Finished
 from orbit_net._cluster.transactions.core.transaction import Event, Phase, Transaction
-from orbit_net._cluster.transactions.replicas.rounds import Slot
+from orbit_net._cluster.transactions.replicas.rounds import SILENCE, Slot
 from orbit_net._cluster.transactions.transaction_id import as_text, name_of
 
 if TYPE_CHECKING:
@@ -42,6 +42,7 @@ class ReplicaCore(_DispatchedCore):
 
     Attributes:
         has_peers: Whether other replicas are running.
+        heard_at: The start of the last round that has succeeded.
         on_work: Called when a round is needed.
     """
 
@@ -49,6 +50,7 @@ class ReplicaCore(_DispatchedCore):
         super().__init__(node, config)
         self.slot = Slot(0, 0)
         self.has_peers = False
+        self.heard_at = inf
         self.on_work: Callable[[], None] = lambda: None
         self.recording: dict[TransactionId, Transaction] = {}
         self.ends: dict[TransactionId, Finished | Failed] = {}
@@ -99,6 +101,9 @@ class ReplicaCore(_DispatchedCore):
     def _abort(self, transaction: Transaction, event: Event, reason: str, now: float) -> CoordinatorEffects:
         if transaction.phase is Phase.PREPARING:
             transaction.vetoes.update(self._unasked.pop(transaction.id, ()))  # they need no Abort
+        if event is Event.LATE and now - self.heard_at >= SILENCE:  # the votes may have come in time
+            transaction.retryable = True
+            reason = f"this replica of {self.node} was paused or cut off for {now - self.heard_at:.0f} s: {reason}"
         return super()._abort(transaction, event, reason, now)
 
     # --- recording -------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from orbit_net._base.aio.threads import run_cleanup
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.postgres import SETTINGS
 from orbit_net._cluster.state.postgres_backends import Backends
-from orbit_net._cluster.state.postgres_connection import STANDBY, Connector, describe
+from orbit_net._cluster.state.postgres_connection import STANDBY, Connector, describe, sqlstate
 from orbit_net._cluster.state.postgres_settings import PostgresSettings
 from orbit_net._cluster.transactions.core.coordinator import LOST
 from orbit_net._cluster.transactions.core.records import Decided, Failed
@@ -35,6 +35,12 @@ _TIMEOUT: Final = 5.0
 """Seconds for a connection attempt or a round."""
 _CLOSE_TIMEOUT: Final = 2.0
 """Seconds for which closing waits for the last round. Without it, the other replicas fence the slot."""
+_FORBIDDEN: Final = "42501"
+"""The SQLSTATE for a missing privilege."""
+_PRIVILEGES: Final = (
+    "The first replica needs CREATE on the schema, and each needs SELECT, INSERT, UPDATE and DELETE on "
+    "orbit_coordinators, orbit_slots and orbit_decisions"
+)
 
 
 class PostgresLog:
@@ -160,6 +166,8 @@ class PostgresLog:
             )
         except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
             cause = describe(error)[1]
+            if sqlstate(error) == _FORBIDDEN:
+                cause += f". {_PRIVILEGES}"
         else:
             if not is_standby and not any(each.get(b"R") == b"SyncRepWaitForLSN" for each in connection.notices):
                 return rows

@@ -172,7 +172,7 @@ class CoordinatorVerifier:
             state = await self._ask(identity, coordinator)
         except OrbitError as error:
             if log_id and error.retryable:
-                text = f"cannot verify {identity}: its coordinator {node} is unreachable"
+                text = f"cannot verify {identity}: its coordinator {node} is unreachable, or runs no server"
                 raise GRPCError(Status.UNAVAILABLE, text) from error
             # The node does not support queries, or has no log and need not be reachable.
             state = None
@@ -181,7 +181,7 @@ class CoordinatorVerifier:
             if not self._asking[node]:
                 del self._asking[node]
         if state is not None and (state.kind is StateKind.UNKNOWN or (state.kind.aborts and not log_id)):
-            return f"{node} does not know {identity}"
+            return f"{node} does not know {identity}; does a process with another log serve at its address?"
         caller.log_id = log_id
         if log_id and state is not None:
             self._logs[node] = log_id

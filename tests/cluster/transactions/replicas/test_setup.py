@@ -97,11 +97,13 @@ async def test_existing_tables_need_only_the_privileges_of_their_rows(url, datab
     role = f"shop_{anyio_backend_name}"
     async with no_replicas(url) as shop:
         await (await shop.start()).aclose()
-        database.run(
-            f"CREATE ROLE {role} LOGIN PASSWORD 'word'; GRANT USAGE ON SCHEMA public TO {role}; "
-            f"GRANT SELECT, INSERT, UPDATE, DELETE ON orbit_coordinators, orbit_slots, orbit_decisions TO {role}"
-        )
-        node = await shop.start(f"postgresql://{role}:word@{url.partition('@')[2]}", listens=True)
+        own_url = f"postgresql://{role}:word@{url.partition('@')[2]}"
+        database.run(f"CREATE ROLE {role} LOGIN PASSWORD 'word'; GRANT USAGE ON SCHEMA public TO {role}")
+        with pytest.raises(StorageError, match="each needs SELECT, INSERT, UPDATE and DELETE"):
+            await shop.start(own_url)
+        tables = "orbit_coordinators, orbit_slots, orbit_decisions"
+        database.run(f"GRANT SELECT, INSERT, UPDATE, DELETE ON {tables} TO {role}")
+        node = await shop.start(own_url, listens=True)
         assert await shop.transfer(node) is StateKind.COMMITTED
 
 
