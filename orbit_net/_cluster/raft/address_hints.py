@@ -8,17 +8,21 @@ own serialisation. Copies of one entry may thus differ in their hints, on which 
 
 from __future__ import annotations
 
+import logging
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from orbit_net._cluster.raft.core.membership import hinted, hints_of
-from orbit_net._cluster.raft.grpc_transport import address_tables
+from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport, address_tables
 from orbit_net._cluster.raft.storage.encoding import check_address
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import TcpAddress, parse_address
 
 if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.membership import Membership
+    from orbit_net._cluster.raft.core.raft import RaftCore
+
+_log = logging.getLogger("orbit_net.raft")
 
 
 def with_hints(target: Membership, current: Membership, transport: object) -> Membership:
@@ -28,6 +32,22 @@ def with_hints(target: Membership, current: Membership, transport: object) -> Me
     known.update((name, address) for name, address in addresses.items() if _is_shareable(address))
     founders = target.members - dict(target.addresses).keys()
     return hinted(target, [(name, known[name]) for name in founders if name in known])
+
+
+def warn_of_unshared_addresses(core: RaftCore, added: str, transport: object) -> None:
+    """Warn of the members whose address the node ``added`` cannot learn from the log."""
+    if not isinstance(transport, GrpcRaftTransport):  # a program's own transport may need none
+        return
+    membership = core.log.membership
+    unshared = membership.members - dict(membership.addresses).keys() - dict(hints_of(membership)).keys()
+    if unshared:
+        _log.warning(
+            "%s cannot share the address of %s with the new member %s, because its transport lists a wildcard or none. "
+            "Unless that node's own transport has it, call move_node() with an address that the other nodes can reach",
+            core.id,
+            ", ".join(sorted(unshared)),
+            added,
+        )
 
 
 def _is_shareable(address: str) -> bool:

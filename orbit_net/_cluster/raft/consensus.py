@@ -25,7 +25,7 @@ from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import configuration, instance, invalid_argument
 from orbit_net._cluster.feature_settings import RaftConfig
-from orbit_net._cluster.raft.address_hints import with_hints
+from orbit_net._cluster.raft.address_hints import warn_of_unshared_addresses, with_hints
 from orbit_net._cluster.raft.applier import restore_at_start
 from orbit_net._cluster.raft.basic_messages import completed_request
 from orbit_net._cluster.raft.call_sender import CallSender, has_only_calls
@@ -33,7 +33,7 @@ from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._cluster.raft.core.log import EntryId, RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, HardState, Snapshot, VoteRequest
-from orbit_net._cluster.raft.core.raft import RaftCore
+from orbit_net._cluster.raft.core.raft import RaftCore, begin_round
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
 from orbit_net._cluster.raft.forwarding.forwarder import Forwarder
@@ -41,6 +41,7 @@ from orbit_net._cluster.raft.forwarding.intake import ForwardIntake
 from orbit_net._cluster.raft.member_check import MemberCheck
 from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
+from orbit_net._cluster.raft.removal import RemovalCheck
 from orbit_net._cluster.raft.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._cluster.raft.snapshot_intake import SnapshotIntake
 from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental, why_unusable
@@ -349,7 +350,7 @@ class RaftConsensus(Openable):
 
     # --- application interface -------------------------------------------------------------------
 
-    async def propose(self, command: RaftCommand, *, timeout: Timeout = None) -> Applied:
+    async def propose(self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True) -> Applied:
         """Replicate ``command`` and return once it has been applied on this node.
 
         :class:`NodeJoin` and :class:`NodeLeave` act like :meth:`add_node` and :meth:`remove_node`. An
@@ -357,13 +358,15 @@ class RaftConsensus(Openable):
         is cancelled, the command may or may not be applied.
 
         With ``RaftConfig(forward=True)``, any member accepts commands other than changes of members, and the call waits
-        through an election.
+        through an election. ``forward=False`` exempts this call, so that it fails unless this node is the leader.
 
         Raises:
             NotLeader: This node is not the leader, and did not forward to one. The command will not be applied.
             ProposalDropped: The command was rejected or overwritten and will not be applied, for example because no
                 majority persists its log (Orbit-RS nodes do not).
-            OutcomeUnknown: ``timeout`` (default ``proposal_timeout``) expired, or the node stopped meanwhile.
+            OutcomeUnknown: ``timeout`` (default ``proposal_timeout``) expired, or the node stopped meanwhile. It is
+                then also of the class of what has stopped it, such as :class:`StorageError`.
+            StorageError: If it is no :class:`OutcomeUnknown`, the command had not left this node.
             RaftError: The node had already stopped.
             ConfigurationError: The node was not started, or its state machine cannot work, for example because
                 ``apply`` is ``async def``. The command was not appended.
@@ -376,7 +379,7 @@ class RaftConsensus(Openable):
             if self._cannot_apply is not None:
                 raise ConfigurationError(self._cannot_apply)
             driver = self._here()
-            if self._forwarder is not None:
+            if forward and self._forwarder is not None:
                 return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
             return Applied(
                 *await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command)))
@@ -398,21 +401,21 @@ class RaftConsensus(Openable):
         return waiter.index, waiter.take()
 
     @checkpoint_failures
-    async def read_index(self, *, timeout: Timeout = None) -> int:
+    async def read_index(self, *, timeout: Timeout = None, forward: bool = True) -> int:
         """Wait until the local state machine has applied everything committed before this call; return that index.
 
         A read of the state machine directly afterwards is linearizable (ReadIndex, thesis §6.4). Raises
         :class:`NotLeader`, or :class:`OutcomeUnknown` after ``timeout`` seconds. With ``RaftConfig(forward=True)``, it
-        works on any member, and so does not show that this node is the leader.
+        works on any member, and so does not show that this node is the leader, unless this call has ``forward=False``.
         """
         driver = self._running()
-        if self._forwarder is not None:
+        if forward and self._forwarder is not None:
             return await self._forwarder.read_index(self.config.limit(timeout))
         _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
         return int(index)
 
     def is_leader(self) -> bool:
-        """Return whether this node believes it is the leader. Without ``forward``, :meth:`read_index` confirms it."""
+        """Return whether this node believes it is the leader. ``read_index(forward=False)`` confirms it."""
         return self._driver is not None and self._driver.is_leader
 
     def get_leader(self) -> NodeId | None:
@@ -486,19 +489,23 @@ class RaftConsensus(Openable):
         )
 
     @checkpoint_failures
-    async def transfer_leadership(self, target: NodeId, *, timeout: Timeout = None) -> None:
+    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: Timeout = None) -> None:
         """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10).
+
+        The default is the connected voter with the longest log. Call this before you close a leader, which spares the
+        cluster an election timeout.
 
         Raises :class:`NotLeader`, or :class:`ProposalDropped` if ``target`` is not eligible or does not take over
         within an election timeout. This node then remains the leader.
         """
         driver = self._running()
         self._require_messages("transfer leadership")
-        await self._settle(driver, self.config.limit(timeout), driver.transfer_leadership(str(target)))
+        waiter = driver.transfer_leadership(None if target is None else str(target))
+        _, successor = await self._settle(driver, self.config.limit(timeout), waiter)
         term = driver.core.term
         await self._until(lambda: driver.core.transferee is None or driver.core.term > term, timeout)
         if driver.is_leader and driver.core.term == term:
-            raise ProposalDropped(f"leadership transfer to {target} timed out")
+            raise ProposalDropped(f"leadership transfer to {successor} timed out")
 
     @checkpoint_failures
     async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
@@ -530,6 +537,8 @@ class RaftConsensus(Openable):
             return now.with_learner(name, address)
 
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
+        if self._checks_members:
+            warn_of_unshared_addresses(driver.core, name, transport_of(self))
         if learner:
             return index
         # A voter with an empty log raises the quorum but cannot help to reach it: with one of three nodes down, a
@@ -567,17 +576,29 @@ class RaftConsensus(Openable):
     async def remove_node(self, node_id: NodeId, *, timeout: Timeout = None) -> int:
         """Remove a member and return the log index of the change. A leader that removes itself then steps down.
 
-        Raises like :meth:`propose`.
+        Raises like :meth:`propose`. That is :class:`ProposalDropped` if no majority of the remaining voters responds
+        within ``timeout``: without one, the change could be neither committed nor undone.
         """
         instance("node_id", node_id, NodeId, optional=False)
         name = str(node_id)
+        driver = self._running()
+        self._require_messages("change the members")
+        check = RemovalCheck(driver.core, name)
 
         def without(now: Membership) -> Membership:
             if name not in now.members:
                 raise ProposalDropped(f"cannot remove {node_id}: it is not a member of the Raft cluster")
+            if (reason := check.objection()) is not None:  # again, because another removal may have come first
+                raise ProposalDropped(reason)
             return now.without(name)
 
-        return await self._change(self._running(), without, NodeLeave(node_id), timeout)
+        driver.in_next_turn(partial(begin_round, driver.core))
+        try:
+            await self._until(lambda: check.objection() is None, timeout)
+        except OutcomeUnknown:
+            if (reason := check.objection()) is not None:
+                raise ProposalDropped(reason) from None
+        return await self._change(driver, without, NodeLeave(node_id), timeout)
 
     async def _change(
         self,
@@ -774,9 +795,7 @@ async def propose_as_leader(consensus: RaftConsensus, command: RaftCommand) -> A
     """Propose a command that must never be forwarded. Raises :class:`NotLeader` on a follower."""
     if not _forwards(consensus):
         return await consensus.propose(command)
-    driver = consensus._running()  # noqa: SLF001
-    waiter = driver.propose(encode_command(command))
-    return Applied(*await consensus._settle(driver, consensus.config.proposal_timeout, waiter))  # noqa: SLF001
+    return await RaftConsensus.propose(consensus, command, forward=False)  # a subclass may lack the argument
 
 
 async def read_as_leader(consensus: RaftConsensus) -> None:
@@ -784,8 +803,7 @@ async def read_as_leader(consensus: RaftConsensus) -> None:
     if not _forwards(consensus):
         await consensus.read_index()
         return
-    driver = consensus._running()  # noqa: SLF001
-    await consensus._settle(driver, consensus.config.proposal_timeout, driver.read_index())  # noqa: SLF001
+    await RaftConsensus.read_index(consensus, forward=False)
 
 
 def _forwards(consensus: object) -> bool:

@@ -18,7 +18,8 @@ from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
-from orbit_net._cluster.raft.core.raft import miss_ticks, ticks_until_due
+from orbit_net._cluster.raft.core.raft import miss_ticks, step_down, ticks_until_due
+from orbit_net._cluster.raft.disk_watch import DiskWatch
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
@@ -97,6 +98,7 @@ class Driver:
         """An entry that is known to be committed, until this node's log has committed it too."""
         self._clock = current_backend().clock
         self._ticker = Ticker(config.tick, self._on_tick)
+        self._disk = DiskWatch(self._clock, config.election_timeout[1])
         self._has_applied = False  # since the compactor last looked
         self._turn_due = False
         self._refused = 0
@@ -163,12 +165,12 @@ class Driver:
         self._enqueue(append, waiter)
         return waiter
 
-    def read_index(self) -> PendingRequest:
-        """Queue a ReadIndex request. The waiter yields the read index once that is applied on this node."""
+    def read_index(self, *, is_local: bool = True) -> PendingRequest:
+        """Queue a ReadIndex request. The waiter yields the read index; if ``is_local``, once that is applied here."""
         waiter = PendingRequest()
 
         def read() -> None:
-            token = self.waiters.expect_read(waiter)
+            token = self.waiters.expect_read(waiter, is_local=is_local)
             try:
                 self.core.read_index(token)
             except RaftError:
@@ -178,13 +180,13 @@ class Driver:
         self._enqueue(read, waiter)
         return waiter
 
-    def transfer_leadership(self, target: str) -> PendingRequest:
-        """Queue a leadership transfer. The waiter completes when the transfer has started."""
+    def transfer_leadership(self, target: str | None) -> PendingRequest:
+        """Queue a leadership transfer, by default to the best voter. The waiter yields its name once it has started."""
         waiter = PendingRequest()
 
         def transfer() -> None:
             self.core.transfer_leadership(target)
-            waiter.succeed(None)
+            waiter.succeed(self.core.transferee)
 
         self._enqueue(transfer, waiter)
         return waiter
@@ -354,6 +356,7 @@ class Driver:
             self._run_requests()
             if elapsed and elapsed.is_due:
                 self.core.tick(self.core.now)
+                self._check_disk()
             while self.core.has_ready:
                 self._execute(self.core.ready())
             if self._applier.busy:
@@ -368,6 +371,18 @@ class Driver:
                 self._log_rejections()
         except Exception as error:  # noqa: BLE001 - stops this node, not the application
             self._fail(error)
+
+    def _check_disk(self) -> None:
+        log = self.core.log
+        seconds = self._disk.overdue(is_behind=self.is_leader and log.commit > log.stable)
+        if seconds is not None:
+            _log.warning(
+                "%s steps down as the Raft leader: for %.0f s its storage has not finished a write that the other "
+                "members have finished. Check its disk",
+                self.core.id,
+                seconds,
+            )
+            step_down(self.core)
 
     def _apply(self) -> None:
         self._has_applied = True
@@ -451,6 +466,7 @@ class Driver:
                 persist(self._storage, ready.hard_state, ready.snapshot, ready.entries)
 
         def written() -> None:
+            self._disk.end_write()
             if observed.raft is not None:
                 self._reporting().stored(ready.entries)
             self._send_all(ready.messages_after_persist)
@@ -459,6 +475,7 @@ class Driver:
             if ready.snapshot is not None and self._storage.snapshot.index == log.snapshot.index:
                 log.snapshot = self._storage.snapshot  # read it from disk from now on, to free the memory
 
+        self._disk.start_write()
         self._writer.submit(write, written)
 
     # --- state -----------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+from copy import copy
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net._base.public import set_module
@@ -99,6 +100,27 @@ def _frozen(values: Mapping[str, Any]) -> list[dict[str, Any]]:
     return values.freeze() if isinstance(values, CopyOnWriteDict) else [dict(values)]
 
 
+def _detached(value: Any) -> Any:
+    """Return a copy of the containers in a value. Editing the replica's own would make it differ from the others.
+
+    It needs no recursion for JSON, which may be nested deeply. A subclass of the store may also keep other types.
+    """
+    holder = [value]
+    copies: list[Any] = [holder]
+    seen: dict[int, Any] = {}
+    while copies:
+        container = copies.pop()
+        for key, item in container.items() if isinstance(container, dict) else enumerate(container):
+            if isinstance(item, (dict, list)):
+                if id(item) not in seen:
+                    seen[id(item)] = copy(item)
+                    copies.append(seen[id(item)])
+                container[key] = seen[id(item)]
+            elif isinstance(item, (set, bytearray)):
+                container[key] = copy(item)
+    return holder[0]
+
+
 def _encoded(parts: list[dict[str, Any]]) -> Iterator[bytes]:
     lines: list[str] = []
     size = 0
@@ -147,7 +169,7 @@ class ReplicatedKeyValue:
 
     async def delete(self, key: str) -> Any:
         """Delete a key and return its previous value."""
-        return (await self._propose({"Delete": {"key": key}})).result
+        return _detached((await self._propose({"Delete": {"key": key}})).result)  # a snapshot may still have it
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
         """Set a value if the current one equals ``expected`` (None for absent), and return whether it did."""
@@ -155,11 +177,11 @@ class ReplicatedKeyValue:
         return bool(applied.result)
 
     async def get(self, key: str) -> Any:
-        """Return the value of a key, or None. The read reflects every write that completed before this call."""
+        """Return a copy of a key's value, or None. The read reflects every write that completed before this call."""
         self._check_machine()
         # A deposed leader may not know it yet and have stale data, so confirm leadership with a majority first.
         await self._consensus.read_index()
-        return self._store.values.get(key)
+        return _detached(self._store.values.get(key))
 
     def _propose(self, command: dict[str, Any]) -> Awaitable[Applied]:
         self._check_machine()

@@ -83,6 +83,8 @@ _LOGLESS: Final = (
     "they receive entries and heartbeats, but do not count towards quorums, receive no snapshots "
     "and cannot become the leader"
 )
+_INTERRUPTIONS: Final = 3
+"""Elections in a row that a logless member ends before a warning. One or two are ended by chance."""
 _TRUST: Final = "If they do store their log and their votes durably, list them in RaftConfig.trusted"
 _NEW: Final = (
     "they are new or have lost their disk, and do not count towards quorums until they have caught up, "
@@ -100,10 +102,13 @@ class EligibilityLog:
         self._newcomers: frozenset[str] = frozenset()
         self._announced: frozenset[str] = frozenset()
         self._leader_term = 0
+        self._interrupted = LogRateLimiter(OUTAGE)
 
     def update(self, core: RaftCore) -> None:
         """Log any change since the last call."""
         membership, eligibility = core.log.membership, core.eligibility
+        if eligibility.interruptions:
+            self._log_interruptions(core)
         seen = membership, eligibility.logless, eligibility.newcomers
         if all(map(is_, self._seen, seen)):
             return
@@ -112,6 +117,22 @@ class EligibilityLog:
         # In a new cluster all logs are empty, which is normal.
         if core.log.last_index:
             self._log_newcomers(membership, eligibility, core.term if core.role is Role.LEADER else 0)
+
+    def _log_interruptions(self, core: RaftCore) -> None:
+        """Warn of a logless member whose campaigns keep the others from electing a leader."""
+        interruptions = core.eligibility.interruptions
+        [(member, count)] = interruptions.most_common(1)
+        if core.leader is not None:
+            interruptions.clear()
+        elif count >= _INTERRUPTIONS and self._interrupted.count(anyio.current_time()):
+            _log.warning(
+                "%s has no Raft leader: %s, which persists no log, campaigns so often that it has ended %d elections. "
+                "Stop that member until a leader is elected, and raise its election timeout above the time of two "
+                "disk writes and two round trips",
+                self._name,
+                member,
+                count,
+            )
 
     def _log_logless(self, membership: Membership, eligibility: QuorumEligibility) -> None:
         affected = eligibility.logless & membership.members

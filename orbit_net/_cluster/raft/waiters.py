@@ -11,6 +11,7 @@ import anyio
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
 from orbit_net._cluster.raft.core.messages import not_leader
+from orbit_net._cluster.raft.unknown_outcome import after_sending
 from orbit_net.errors import OutcomeUnknown, ProposalDropped
 
 if TYPE_CHECKING:
@@ -96,6 +97,8 @@ class Waiters:
         self._reads: dict[int, PendingRequest] = {}
         self._confirmed: list[tuple[int, int, PendingRequest]] = []
         self._tokens = 0
+        self._forwarded_reads: set[int] = set()
+        """The tokens of the reads that another node's state machine serves."""
         self.term = 0
         """The term of the last applied entry."""
 
@@ -121,15 +124,18 @@ class Waiters:
         elif waiter in self._displaced:
             self._displaced.remove(waiter)
 
-    def expect_read(self, waiter: PendingRequest) -> int:
-        """Register ``waiter`` for a read, and return its token."""
+    def expect_read(self, waiter: PendingRequest, *, is_local: bool = True) -> int:
+        """Register ``waiter`` for a read, and return its token. Only a local one waits until its index is applied."""
         self._tokens += 1
+        if not is_local:
+            self._forwarded_reads.add(self._tokens)
         self._reads[self._tokens] = waiter
         return self._tokens
 
     def forget_read(self, token: int) -> None:
         """Unregister a rejected read."""
         self._reads.pop(token, None)
+        self._forwarded_reads.discard(token)
 
     def reached(self, index: int, term: int) -> None:
         """Fail the proposals of earlier terms beyond ``index``, now that an entry of ``term`` is committed there.
@@ -192,11 +198,15 @@ class Waiters:
     def read_confirmed(self, read: ReadState, leader: str | None) -> None:
         """Make a confirmed read wait until its index is applied, or fail it if leadership was lost."""
         waiter = self._reads.pop(read.token, None)
+        is_local = read.token not in self._forwarded_reads
+        self._forwarded_reads.discard(read.token)
         if waiter is None:
             return
         if read.index is None:
             # Another leader may have committed since, so this node's commit index is not reliable.
             waiter.fail(not_leader(leader))
+        elif not is_local:
+            waiter.succeed(read.index)
         else:
             # Leadership at the time of the read is confirmed, but the state machine may still lag.
             heapq.heappush(self._confirmed, (read.index, read.token, waiter))
@@ -207,10 +217,12 @@ class Waiters:
             wanted, _, waiter = heapq.heappop(self._confirmed)
             waiter.succeed(wanted)
 
-    def fail_all(self, error: BaseException) -> None:
-        """Fail all waiters with ``error``."""
+    def fail_all(self, error: Exception) -> None:
+        """Fail all waiters with ``error``. For a proposal, it is also an :class:`OutcomeUnknown`."""
+        for waiter in (*self.entries.values(), *self._displaced):
+            waiter.fail(after_sending(error))
         confirmed = [waiter for _, _, waiter in self._confirmed]
-        for waiter in (*self.entries.values(), *self._displaced, *self._reads.values(), *confirmed):
+        for waiter in (*self._reads.values(), *confirmed):
             waiter.fail(error)
         self._displaced.clear()
         self.entries.clear()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from orbit_net._cluster.raft.core import quorum
@@ -33,7 +34,7 @@ class QuorumEligibility:
       (:meth:`ProgressTracker.admit_newcomers`).
     """
 
-    __slots__ = ("_trusted", "logless", "newcomers")
+    __slots__ = ("_trusted", "interruptions", "logless", "newcomers")
 
     def __init__(self, trusted: Set[str]) -> None:
         self._trusted = trusted
@@ -41,6 +42,8 @@ class QuorumEligibility:
         """Members whose last response or vote request lacked ``keeps_log``."""
         self.newcomers: frozenset[str] = frozenset()
         """Members that have flagged themselves as newcomers and are not admitted yet."""
+        self.interruptions: Counter[str] = Counter()
+        """For each logless member: how many of this node's elections its higher terms have ended."""
 
     @property
     def discounted(self) -> frozenset[str]:

@@ -260,6 +260,17 @@ class ProgressTracker:
         counted = self._eligibility.weigh(votes, self._log.voters)
         return quorum.verdict(self._log.membership, counted) is Verdict.WON
 
+    def successor(self) -> str | None:
+        """Return the voter that can take over soonest: connected, with the longest log, and heard most recently."""
+        # A trusted Orbit-RS node counts towards quorums, but cannot be told to start an election.
+        voters = self._log.membership.voters - self._eligibility.discounted - self._config.trusted
+        ranks = [
+            (one.state is Replication.REPLICATE, one.match, one.acked, peer)
+            for peer, one in self._progress.items()
+            if peer in voters
+        ]
+        return max(ranks)[-1] if ranks else None
+
     # --- newcomers -------------------------------------------------------------------------------
 
     def hear(self, response: AppendEntriesResponse) -> bool:

@@ -17,6 +17,9 @@ These rules make it take effect at most once:
    kept until then. Without a response the outcome is unknown, because another caller may have proposed an equal one.
 4. Commands are sent only after a handshake. If that fails, they certainly have no effect.
 
+Commands keep their order. One that is sent again goes before those that are queued, and none is sent while one of an
+earlier term may yet have to be.
+
 Reads are batched too, independently of commands. A read never joins a request that was already sent, because the leader
 may have chosen that request's index before the read began.
 
@@ -31,6 +34,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.raft.core.messages import not_leader
 from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
+from orbit_net._cluster.raft.unknown_outcome import after_sending
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
@@ -119,6 +123,12 @@ class ForwardingCore:
         self._queued[call] = command
         self._queued_bytes += len(command)
 
+    def _queue_again(self, calls: list[tuple[PendingRequest, bytes]]) -> None:
+        """Put commands that were sent in vain before the queued ones, which were all proposed later."""
+        if calls:
+            self._queued = dict(calls) | self._queued
+            self._queued_bytes += sum([len(command) for _, command in calls])
+
     def timeout_error(self, call: PendingRequest, *, is_read: bool) -> RaftError:
         """Return the error for a call whose timeout has expired."""
         cause = f" ({self._failure})" if self._failure else ""
@@ -142,7 +152,9 @@ class ForwardingCore:
         for call in [*self._queued, *self._queued_reads]:
             self._fail(call, failure or ProposalDropped(reason))
         appended = [call for call, _ in self._appended.values()]
-        for call in [*_calls(self._sent), *appended, *_calls(self._sent_reads), *self._confirmed_reads]:
+        for call in [*_calls(self._sent), *appended]:
+            self._fail(call, after_sending(failure or OutcomeUnknown(reason)))
+        for call in [*_calls(self._sent_reads), *self._confirmed_reads]:
             self._fail(call, failure or OutcomeUnknown(reason))
 
     def _fail(self, call: PendingRequest, error: Exception) -> None:
@@ -180,12 +192,17 @@ class ForwardingCore:
             if self._handshake is None or self._handshake.request.term != raft.term:
                 self._handshake = _Batch(self._new_request(), {})
             return self._due(now, self._handshake)
-        if self._queued and self._sent is None:
+        if self._queued and self._sent is None and not self._awaits_earlier_term():
             self._sent = self._batch_commands()
         if self._queued_reads and self._sent_reads is None:
             self._sent_reads = _Batch(self._new_request(is_read=True), self._queued_reads)
             self._queued_reads = {}
         return self._due(now, self._sent, self._sent_reads)
+
+    def _awaits_earlier_term(self) -> bool:
+        for term, _ in self._appended:  # the oldest is first
+            return term != self._raft.term
+        return False
 
     def _obstacle(self) -> str | None:
         """Return why waiting for the leader is pointless, if it is."""
@@ -246,6 +263,7 @@ class ForwardingCore:
             self.link_failed(request.term, response.refusal, now, is_refusal=True)
             return
         self._accepted_term, self._failure = request.term, ""
+        rejected = []
         for call, position in batch.calls.items():
             index, error = response.outcomes[position]
             if error:
@@ -255,8 +273,9 @@ class ForwardingCore:
             elif index:
                 self._expect(call, batch, index, request.commands[position][0])
             else:
-                self._queue(call, request.commands[position][0])
+                rejected.append((call, request.commands[position][0]))
                 self._paused_until = now + self._config.heartbeat_interval
+        self._queue_again(rejected)
 
     def _expect(self, call: PendingRequest, batch: _Batch, index: int, command: bytes) -> None:
         call.term, call.index = batch.request.term, index
@@ -321,10 +340,10 @@ class ForwardingCore:
     def _end_terms_before(self, term: int) -> None:
         """Queue again the commands that earlier terms have certainly not committed (rule 1)."""
         self._applied_term = term
-        for key in [key for key in self._appended if key[0] < term]:
-            self._queue(*self._appended.pop(key))
+        lost = [self._appended.pop(key) for key in [key for key in self._appended if key[0] < term]]
         batch = self._sent
         if batch is None or batch.request.term >= term:
+            self._queue_again(lost)
             return
         self._sent = None
         seen = {command for command, _, _ in batch.results.values()}
@@ -333,7 +352,8 @@ class ForwardingCore:
             if batch.has_gap or command in seen:
                 call.fail(OutcomeUnknown("the Raft leader changed before it responded; the command may be applied"))
             else:
-                self._queue(call, command)
+                lost.append((call, command))
+        self._queue_again(lost)
 
 
 def _complete(call: PendingRequest, result: Any, error: Exception | None) -> None:

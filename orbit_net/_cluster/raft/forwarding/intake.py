@@ -92,7 +92,7 @@ class ForwardIntake:
         pending, waiter, _ = self._reads.get(request.sender, (None, None, None))
         # A retransmission must not restart a slow confirmation.
         if waiter is None or pending != request:
-            waiter = self._driver.read_index()
+            waiter = self._driver.read_index(is_local=False)  # the sender waits for its own state machine
         self._reads[request.sender] = request, waiter, reply
 
     def after_turn(self) -> None:
