@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.wal.batch import HEAD_BYTES, BrokenBatch, pack_batch, read_batch, whole_size
+from orbit_net._cluster.wal.files import with_remedy
 from orbit_net._cluster.wal.manifest import CheckpointInfo
 from orbit_net.errors import StorageCorrupted, StorageError
 
@@ -68,7 +69,7 @@ class StoredCheckpoint:
         try:
             yield from _read(file, self._info, self._seed, self._path)
         except OSError as error:
-            raise StorageError(f"{self._path} cannot be read: {error}") from error
+            raise StorageError(f"{self._path} cannot be read: {with_remedy(error)}") from error
         finally:
             file.close()
 

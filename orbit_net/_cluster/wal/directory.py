@@ -62,7 +62,10 @@ class LogDirectory:
         Two processes on one directory would let a node vote or decide twice.
         """
         if self._lock is None or not self._lock.held():
-            raise StorageError("its lock file was removed, so another process may be using the directory")
+            raise StorageError(
+                "its lock file was removed, so another process may be using the directory. Make sure that none does, "
+                "then restart the node"
+            )
 
     def has(self, name: str) -> bool:
         """Return whether a file exists."""

@@ -65,6 +65,23 @@ _OBTAIN_DIR: Final = 0x2000
 """The flag with which the C runtime of Windows opens a directory."""
 _RENAME_PAUSES: Final = (0.001, 0.01, 0.05, 0.1, 0.3, 0.5, 1.0)
 """Seconds between attempts to rename a file on Windows, which fails while a virus scanner or an indexer has it open."""
+_REMEDIES: Final = {
+    errno.ENOSPC: "Free space on the disk",
+    errno.EDQUOT: "Free space or raise the disk quota",
+    errno.EFBIG: "Raise the limit on the size of files",
+    errno.EROFS: "Check the disk and mount it writable",
+    **dict.fromkeys((errno.EACCES, errno.EPERM), "Give this user access to the directory and its files"),
+    **dict.fromkeys((errno.EMFILE, errno.ENFILE), "Raise the limit on open files"),
+    **dict.fromkeys((errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EEXIST), "Check the path and its volume"),
+}
+
+
+def with_remedy(error: Exception, then: str = "restart the node") -> str:
+    """Return the text of an error. For an :class:`OSError`, add what an operator can do about it."""
+    if not isinstance(error, OSError):
+        return str(error)
+    remedy = _REMEDIES.get(error.errno or 0, "Repair or replace the disk")
+    return f"{error}. {remedy}, then {then}"
 
 
 class OpenFile(Protocol):

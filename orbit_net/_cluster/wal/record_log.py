@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from orbit_net._cluster.wal.batch import Batch, BrokenBatch, pack_batch, read_batch
 from orbit_net._cluster.wal.checkpoint import CheckpointWriter, StoredCheckpoint
 from orbit_net._cluster.wal.directory import LogDirectory, checkpoint_name, segment_name
-from orbit_net._cluster.wal.files import LocalFiles
+from orbit_net._cluster.wal.files import LocalFiles, with_remedy
 from orbit_net._cluster.wal.high_water_mark import HighWaterMark
 from orbit_net._cluster.wal.manifest import Manifest, SegmentInfo
 from orbit_net.errors import StorageCorrupted, StorageError
@@ -59,6 +59,35 @@ class Segment:
         self._file.close()
 
 
+class _Operations:
+    """A context manager around each operation that changes a log's files, which postpones their closing.
+
+    asyncio's own cancellation can make a caller close the log while a thread is stuck in a write. That write may still
+    finish, so its descriptor and the directory's lock must stay valid.
+    """
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._running = 0
+        self._close: Callable[[], None] | None = None
+
+    def __enter__(self) -> None:
+        with self._lock:
+            self._running += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._running -= 1
+            if self._close is not None and not self._running:
+                close, self._close = self._close, None
+                close()
+
+    def when_idle(self, close: Callable[[], None]) -> None:
+        """Call ``close`` now, or on the thread of the last running operation when that ends."""
+        with self:
+            self._close = close
+
+
 class RecordLog:
     """A write-ahead log in ``directory``, with a checkpoint that replaces its older records.
 
@@ -92,6 +121,7 @@ class RecordLog:
         self._failure: Exception | None = None
         self._switch = Lock()
         """Held while the set of files changes."""
+        self._operations = _Operations()
         self._manifest = Manifest(0, ())
         self._mark: HighWaterMark | None = None
         self._segment: Segment | None = None
@@ -105,7 +135,8 @@ class RecordLog:
     def load(self) -> list[Batch]:
         """Recover the log and return its current batches. On an error the log is closed."""
         try:
-            return self._guard(self._load)
+            with self._operations:
+                return self._guard(self._load)
         except StorageError:
             self.close()
             raise
@@ -120,6 +151,9 @@ class RecordLog:
             self._create(self._mark)
         self._manifest = Manifest.decode(directory.read("manifest"), directory.path / "manifest")
         batches, self._segment = recover(directory, self._manifest, self._mark)
+        if not new and self._manifest.generation > self._mark.generation:
+            # The sync of its rename may have failed, and another sync alone need not write the directory again.
+            directory.replace("manifest", self._manifest.encode())
         # The previous process may have died before a sync, so make everything that is now visible durable.
         directory.sync()
         self._acknowledge(durably=True)
@@ -184,7 +218,7 @@ class RecordLog:
 
     def append(self, records: Sequence[bytes]) -> int:
         """Append the records as one atomic batch, and return its number once it is durable."""
-        with self._switch:
+        with self._operations, self._switch:
             return self._guard(lambda: self._append(records))
 
     def _append(self, records: Sequence[bytes]) -> int:
@@ -239,9 +273,10 @@ class RecordLog:
             first = first or self.number + 1
             self._checkpoints += 1
             number = self._checkpoints
-        info = self._write_checkpoint(pieces, number)
-        with self._switch:
-            return self._stored(info) if self._guard(lambda: self._adopt(info, first)) else None
+        with self._operations:
+            info = self._write_checkpoint(pieces, number)
+            with self._switch:
+                return self._stored(info) if self._guard(lambda: self._adopt(info, first)) else None
 
     def _write_checkpoint(self, pieces: Iterable[bytes], number: int) -> CheckpointInfo:
         name = checkpoint_name(number)
@@ -288,7 +323,8 @@ class RecordLog:
         """Run an operation, unless an earlier one has failed."""
         path = self._directory.path
         if self._failure is not None:
-            raise StorageError(f"{path} is unusable after an earlier error: {self._failure}") from self._failure
+            reason = with_remedy(self._failure)
+            raise StorageError(f"{path} is unusable after an earlier error: {reason}") from self._failure
         try:
             return action()
         except StorageCorrupted as error:
@@ -296,10 +332,13 @@ class RecordLog:
             raise StorageCorrupted(f"{error}. {self._advice}") from error
         except (OSError, StorageError) as error:
             self._failure = error
-            raise StorageError(f"{path}: {error}") from error
+            raise StorageError(f"{path}: {with_remedy(error)}") from error
 
     def close(self) -> None:
-        """Close the files and release the lock."""
+        """Close the files and release the lock. If another thread is writing, that thread does so afterwards."""
+        self._operations.when_idle(self._close)
+
+    def _close(self) -> None:
         for file in (self._segment, self._mark):
             if file is not None:
                 file.close()
@@ -321,6 +360,7 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
     batches: list[Batch] = []
     last = manifest.segments[-1]
     number, checksum, size = manifest.segments[0].first - 1, manifest.segments[0].checksum, 0
+    data, synced = b"", 0
     for info in manifest.segments:
         path = directory.path / segment_name(info.file)
         if (info.first, info.checksum) != (number + 1, checksum):
@@ -328,6 +368,7 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
                 f"the log segment {path} starts with write {info.first}, but the previous segment ends with {number}"
             )
         data, size = directory.read(path.name), 0
+        synced = 0  # the end of this segment's last batch that is known to be durable
         while size < len(data):
             batch = read_batch(data, size, number + 1, checksum)
             if isinstance(batch, BrokenBatch):
@@ -336,12 +377,19 @@ def recover(directory: LogDirectory, manifest: Manifest, mark: HighWaterMark) ->
                 raise StorageCorrupted(f"{path} is damaged at byte {size} of {len(data)}: {batch.reason}")
             batches.append(batch)
             number, checksum, size = batch.number, batch.checksum, batch.end
+            if number <= mark.number:
+                synced = size
     if number < mark.number:
         raise StorageCorrupted(
             f"the log in {directory.path} ends with write {number}, but {mark.number} were acknowledged"
         )
     file = directory.open(segment_name(last.file))
     file.truncate(size)
+    # After a failed sync, Linux keeps the pages in its cache but marks them clean, and no later sync writes them. The
+    # mark is raised only after a successful sync, so write again what follows it. The mark may lag behind acknowledged
+    # writes, so they cannot be truncated instead. Earlier segments were synced before the next one was started.
+    if synced < size:
+        file.write(synced, data[synced:size])
     # Sync what a killed process may have left unsynced. The truncation must be durable too, or a crash in the next
     # write could leave old bytes after new ones.
     file.sync()

@@ -14,6 +14,7 @@ from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._cluster.state.identity import decode_identity
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.directory import LogDirectory
+from orbit_net._cluster.wal.files import with_remedy
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -42,14 +43,23 @@ def recorded_identity(folder: Path) -> Identity | None:
 
 def record_identity(folder: Path, identity: Identity | None) -> None:
     """Replace ``store.json`` durably; None removes it. Raises :class:`StorageError`."""
+    directory = LogDirectory(folder, LocalFiles())
     try:
         if identity is None:
-            (folder / _FILE).unlink(missing_ok=True)
+            _remove(directory, _FILE)
         else:
-            LogDirectory(folder, LocalFiles()).replace(_FILE, identity.encode())
-        (folder / _LAST_SAVE).unlink(missing_ok=True)  # after a rollback, its generation would come again
+            directory.replace(_FILE, identity.encode())
+        _remove(directory, _LAST_SAVE)  # after a rollback, its generation would come again
     except OSError as error:
-        raise StorageError(f"failed to record the identity of the state store in {folder}: {error}") from None
+        reason = with_remedy(error, "try again")
+        raise StorageError(f"failed to record the identity of the state store in {folder}: {reason}") from None
+
+
+def _remove(directory: LogDirectory, name: str) -> None:
+    """Remove a file durably, if it exists."""
+    with suppress(FileNotFoundError):
+        (directory.path / name).unlink()
+        directory.sync()
 
 
 def recorded_save(folder: Path, identity: Identity) -> tuple[str, int] | None:

@@ -27,7 +27,7 @@ from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import Recovered
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.directory import LogDirectory
-from orbit_net._cluster.wal.files import CustomSyncFiles
+from orbit_net._cluster.wal.files import CustomSyncFiles, with_remedy
 from orbit_net._cluster.wal.folders import RAFT, check_folder, decoding
 from orbit_net._cluster.wal.migration import Migration, warn_of_unused
 from orbit_net.errors import ConfigurationError, StorageCorrupted, StorageError
@@ -130,7 +130,7 @@ class DurableStorage:
             directory = LogDirectory(path, files)
             directory.acquire()  # format 1 has the same lock
         except (OSError, StorageError) as error:
-            raise StorageError(f"{path}: {error}") from error
+            raise StorageError(f"{path}: {with_remedy(error)}") from error
         try:
             if self._migration.started or is_format1(path, files):  # another process may have had the lock meanwhile
                 self._migration.move(path, partial(find_originals, path, files), partial(read_format1, files=files))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net._cluster.wal.directory import LogDirectory
+from orbit_net._cluster.wal.files import with_remedy
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -57,4 +58,4 @@ def write_mark(path: Path, value: object) -> None:
         else:
             directory.replace(path.name, json.dumps({"format": _FORMAT, "value": value}).encode())
     except OSError as error:
-        raise StorageError(f"failed to write {path}: {error}") from error
+        raise StorageError(f"failed to write {path}: {with_remedy(error, 'try again')}") from error
