@@ -1,6 +1,11 @@
 """The state store of a single node: the SQLite database ``state.db`` in its data folder.
 
 The header's ``application_id`` identifies the file, and its ``user_version`` is the format.
+
+SQLite's recovery accepts each commit that it can read from the write-ahead log, also one that is only in the page
+cache: its process was killed before the sync, or the sync failed. After a failed sync Linux marks the pages clean, so
+no later sync writes them, and a power cut would lose every commit that follows. The log is therefore written again
+when the store opens, and after an I/O error. A checkpoint would serve too, but needs free space and waits for readers.
 """
 
 from __future__ import annotations
@@ -17,6 +22,7 @@ from orbit_net._cluster.state.backend import FORMAT, Rejected, Unusable, check_f
 from orbit_net._cluster.state.sql import SqlBackend
 from orbit_net._cluster.state.store import CommitFailed, Due, Record
 from orbit_net._cluster.wal import LocalFiles
+from orbit_net._cluster.wal.files import with_remedy
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -44,12 +50,22 @@ _SELECT: Final = "SELECT actor, version, fence, CAST(data AS BLOB), due FROM act
 _PERMANENT: Final = ("SQLITE_NOTADB", "SQLITE_CORRUPT", "SQLITE_CANTOPEN", "SQLITE_READONLY")
 _OF_ROWS: Final = ("SQLITE_CONSTRAINT", "SQLITE_TOOBIG", "SQLITE_MISMATCH", "SQLITE_ERROR")
 """Errors that one row can cause. The last is that of a function in a trigger or an index."""
+_REMEDIES: Final = {
+    "SQLITE_FULL": "Free space on the disk",
+    "SQLITE_IOERR": "Free space on the disk, or repair it",
+    "SQLITE_CORRUPT": "Restore a backup",
+    "SQLITE_NOTADB": "Put the file back, or restore a backup",
+    "SQLITE_CANTOPEN": "Check that the file exists, and that this user can write to it and its folder",
+    "SQLITE_READONLY": "Check that this user can write to the file and its folder",
+}
+_CHUNK: Final = 1_048_576
+"""Bytes of the write-ahead log in memory while it is rewritten. A long read lets the log grow without limit."""
 _creating: Final = Lock()
 
 
 def sqlite_backend(path: Path, timeout: float) -> SqlBackend:
     """Return the backend for a database file, which is created on first use."""
-    connect = partial(_Session, path, timeout)
+    connect = partial(_Session, path, timeout, _WriteAheadLog(path))
     return SqlBackend(str(path), connect, connections=3, writers=1, timeout=timeout, is_local=True)
 
 
@@ -69,10 +85,28 @@ def _create(path: Path) -> None:
     LocalFiles().sync_directory(path.parent)
 
 
-def _sync_log(path: Path) -> None:
-    """Make the write-ahead log durable. SQLite shows a commit whose process was killed between its write and sync."""
-    with suppress(FileNotFoundError, PermissionError), closing(LocalFiles().open(Path(f"{path}-wal"))) as log:
-        log.sync()
+class _WriteAheadLog:
+    """The write-ahead log of a database, shared by the connections of a backend. SQLite holds no lock on this file."""
+
+    def __init__(self, database: Path) -> None:
+        self._path = Path(f"{database}-wal")
+        self.is_suspect = True
+        """Whether the file may have pages that no sync would write."""
+        self.connecting = Lock()
+        """Keeps a new connection from reading while another one rewrites the file."""
+
+    def sync(self) -> None:
+        """Make the writes of a killed process durable."""
+        with suppress(FileNotFoundError, PermissionError), closing(LocalFiles().open(self._path)) as log:
+            log.sync()
+
+    def rewrite(self) -> None:
+        """Write the file onto itself, durably. The caller holds the database's write lock."""
+        with suppress(FileNotFoundError, PermissionError), closing(LocalFiles().open(self._path)) as log:
+            for offset in range(0, log.size(), _CHUNK):
+                log.write(offset, log.read(offset, _CHUNK))
+            log.sync()
+        self.is_suspect = False
 
 
 class _Session:
@@ -81,8 +115,9 @@ class _Session:
     A write takes the same few steps for any number of records: the thread has to regain the GIL after each step.
     """
 
-    def __init__(self, path: Path, timeout: float) -> None:
+    def __init__(self, path: Path, timeout: float, log: _WriteAheadLog) -> None:
         self._path = path
+        self._log = log
         with self._translated():
             with _creating:
                 _create(path)
@@ -93,9 +128,27 @@ class _Session:
             self._cursor = self._connection.cursor()
             try:
                 self._connection.executescript("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")
-            except sqlite3.Error:
+                with log.connecting:  # after the first statement, which runs SQLite's recovery
+                    if log.is_suspect:
+                        self._secure_log()
+            except (sqlite3.Error, OSError):
                 self.close()
                 raise
+
+    def _secure_log(self) -> None:
+        """Rewrite the log. If the write lock is not available, leave that to :meth:`lock`: a read must not wait."""
+        [(milliseconds,)] = self._cursor.execute("PRAGMA busy_timeout").fetchall()
+        self._cursor.execute("PRAGMA busy_timeout = 0").fetchall()
+        try:
+            self._cursor.execute("BEGIN IMMEDIATE")
+        except sqlite3.Error as error:
+            if not error.sqlite_errorname.startswith(("SQLITE_BUSY", "SQLITE_READONLY")):
+                raise
+            self._log.sync()
+        else:
+            self._log.rewrite()
+            self._connection.rollback()
+        self._cursor.execute(f"PRAGMA busy_timeout = {milliseconds}").fetchall()
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
@@ -107,7 +160,12 @@ class _Session:
     def _failure(self, error: Exception) -> StorageError:
         code = getattr(error, "sqlite_errorname", "")
         kind = CommitFailed if code == "SQLITE_FULL" else Unusable if code.startswith(_PERMANENT) else StorageError
-        return kind(f"{self._path}: {error}")
+        if code.startswith("SQLITE_IOERR"):
+            self._log.is_suspect = True
+        for prefix, remedy in _REMEDIES.items():
+            if code.startswith(prefix):
+                return kind(f"{self._path}: {error}. {remedy}")
+        return kind(f"{self._path}: {with_remedy(error, 'try again')}")
 
     def _run(self, statement: str, parameters: Sequence[object] = ()) -> list[Any]:
         try:
@@ -122,8 +180,6 @@ class _Session:
         if self._run("PRAGMA application_id") != [(_APPLICATION,)]:
             raise Unusable(f"{self._path} is empty or is not a state store: put the file back, or restore a backup")
         check_format(str(self._path), self._run("PRAGMA user_version")[0][0])
-        with self._translated():
-            _sync_log(self._path)
 
     def read(self, actors: Sequence[str]) -> Sequence[Record]:
         return [Record(*row) for row in self._run(f"{_SELECT} WHERE actor IN ({_marks('?', actors)})", actors)]
@@ -133,6 +189,9 @@ class _Session:
 
     def lock(self, writes: Sequence[Write]) -> Mapping[str, tuple[int, int]]:
         self._run("BEGIN IMMEDIATE")
+        if self._log.is_suspect:
+            with self._translated():
+                self._log.rewrite()
         [(text,)] = self._run(
             "SELECT group_concat(actor || ' ' || version || ' ' || fence, char(10)) FROM actors "
             f"WHERE actor IN ({_marks('?', writes)})",
