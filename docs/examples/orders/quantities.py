@@ -16,6 +16,8 @@ from orbit_net.transactions import StateKind, TransactionId, TransactionOperatio
 
 T = TypeVar("T")
 
+# Removing the journal is the commit, and only EXTRA syncs that. macOS also needs fullfsync.
+DURABLE = "PRAGMA synchronous = EXTRA; PRAGMA fullfsync = ON;"
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS quantities (key TEXT PRIMARY KEY, amount INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS reserved (name TEXT NOT NULL, key TEXT NOT NULL, change INTEGER NOT NULL);
@@ -60,6 +62,7 @@ class Quantities:
     async def _atomically(self, function: Callable[..., T], *arguments: object) -> T:
         def run() -> T:
             with closing(sqlite3.connect(self.path)) as database, database:
+                database.executescript(DURABLE)
                 database.execute("BEGIN IMMEDIATE")
                 return function(database, *arguments)
 

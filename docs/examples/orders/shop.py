@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 
 import anyio
-from quantities import SCHEMA, Quantities
+from quantities import DURABLE, SCHEMA, Quantities
 
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted
@@ -61,7 +61,7 @@ async def participant_service(
 def create_sqlite(actor: AddressableReference, path: str, key: str, amount: int) -> Quantities:
     """Create the tables with one row, and return their participant."""
     with closing(sqlite3.connect(path)) as database, database:
-        database.executescript(SCHEMA)
+        database.executescript(DURABLE + SCHEMA)
         database.execute("INSERT OR IGNORE INTO quantities VALUES (?, ?)", (key, amount))
     return Quantities(actor, path)
 
