@@ -7,6 +7,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net import orbit_rs
+from orbit_net._cluster.raft.consensus import receive_forwarded
 from orbit_net.errors import NetworkError
 from orbit_net.model import NodeId
 from orbit_net.raft import (
@@ -98,6 +99,20 @@ class MessageTransport:
 
     def update_node_address(self, node_id, address):
         pass
+
+
+class ForwardingTransport(MessageTransport):
+    """Also carries forwarded requests, for which there is no public interface."""
+
+    def _forward_to_leader(self, request, forwarder):
+        target = NodeId.parse(request.target)
+
+        def reply(response):
+            if self.cluster.connects(target, self.node):
+                forwarder.receive(response)
+
+        if self.cluster.connects(self.node, target):
+            receive_forwarded(self.cluster.nodes[target], request, reply)
 
 
 class CallTransport:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -492,8 +493,8 @@ class RaftConsensus(Openable):
     async def transfer_leadership(self, target: NodeId | None = None, *, timeout: Timeout = None) -> None:
         """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10).
 
-        The default is the connected voter with the longest log. Call this before you close a leader, which spares the
-        cluster an election timeout.
+        Without a target it picks the connected voter with the longest log, and also waits to hear from the new leader.
+        Call that before you drain or close a leader, which spares the cluster an election timeout.
 
         Raises :class:`NotLeader`, or :class:`ProposalDropped` if ``target`` is not eligible or does not take over
         within an election timeout. This node then remains the leader.
@@ -506,6 +507,9 @@ class RaftConsensus(Openable):
         await self._until(lambda: driver.core.transferee is None or driver.core.term > term, timeout)
         if driver.is_leader and driver.core.term == term:
             raise ProposalDropped(f"leadership transfer to {successor} timed out")
+        if target is None:  # a draining server accepts no connection of the new leader, which its open calls need
+            with anyio.move_on_after(self.config.election_timeout[1]), suppress(RaftError):
+                await self.wait_leader(timeout=timeout)
 
     @checkpoint_failures
     async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:

@@ -1,7 +1,9 @@
 """Removing a node, handing over, and the values and errors that a caller gets."""
 
 import pickle
+from contextlib import suppress
 from dataclasses import replace
+from itertools import count
 
 import anyio
 import pytest
@@ -16,7 +18,18 @@ from orbit_net.raft import (
     UserCommand,
     VoteRequest,
 )
-from support.raft_in_memory import CONFIG, A, B, C, D, Disk, eventually, memory_cluster, warnings_of
+from support.raft_in_memory import (
+    CONFIG,
+    A,
+    B,
+    C,
+    D,
+    Disk,
+    ForwardingTransport,
+    eventually,
+    memory_cluster,
+    warnings_of,
+)
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -122,7 +135,7 @@ async def test_transfer_without_a_target_names_the_lack_of_another_voter():
 
 
 async def test_call_that_refuses_forwarding_succeeds_only_on_the_leader():
-    async with memory_cluster(config=FORWARDING) as cluster:
+    async with memory_cluster(config=FORWARDING, transport=ForwardingTransport) as cluster:
         leader, follower = await cluster.leader(), cluster.nodes[cluster.followers()[0]]
         applied = await leader.propose(UserCommand(1), forward=False)
         assert await leader.read_index(forward=False) >= applied.index
@@ -180,3 +193,25 @@ async def test_logless_member_whose_campaigns_end_each_election_is_named(caplog)
             await anyio.sleep(0.1)
     [warning] = [text for text in warnings_of(caplog) if "campaigns" in text]
     assert str(C) in warning
+
+
+@pytest.mark.parametrize("disturbance", ["election", "transfer"])
+async def test_forwarded_commands_that_are_sent_again_keep_their_order(disturbance):
+    async def disturb():
+        await anyio.sleep(0.5)
+        cluster.isolated.add(leader.node_id if disturbance == "election" else other)
+        with suppress(ProposalDropped):
+            if disturbance == "transfer":
+                await leader.transfer_leadership(other)
+
+    async def propose():
+        await cluster.nodes[proposer].propose(UserCommand(next(numbers)), timeout=60)
+
+    async with memory_cluster(config=FORWARDING, transport=ForwardingTransport) as cluster:
+        leader, (proposer, other), numbers = await cluster.leader(), cluster.followers(), count()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(disturb)
+            for _ in range(100):
+                tasks.start_soon(propose)
+                await anyio.sleep(0.05)
+        assert cluster.machines[proposer].items == list(range(100))
