@@ -47,6 +47,12 @@ class Node:
                 task_status.started(target)
                 await self.consensus.wait_stopped()
 
+    async def stop(self) -> None:
+        """Hand over the leadership, so that the others wait for no election timeout, and close."""
+        with suppress(RaftError):  # this node is a follower, or no other voter is up
+            await self.consensus.transfer_leadership()
+        self.scope.cancel()
+
 
 async def ask_leader(nodes: dict[NodeId, Node], ask: Callable[[ReplicatedKeyValue], Awaitable[Any]]) -> Any:
     """Run a request on the leader, and return that node and the result.
@@ -62,7 +68,7 @@ async def ask_leader(nodes: dict[NodeId, Node], ask: Callable[[ReplicatedKeyValu
 
 
 async def main() -> None:
-    """Write, lose the leader, read."""
+    """Write, stop the leader, read."""
     with tempfile.TemporaryDirectory() as folder:
         nodes = {node_id: Node(node_id, folder) for node_id in NODES}
         async with anyio.create_task_group() as tasks:
@@ -79,7 +85,7 @@ async def main() -> None:
             print("written on the leader")
 
             del nodes[leader.consensus.node_id]
-            leader.scope.cancel()
+            await leader.stop()
             _, colour = await ask_leader(nodes, lambda values: values.get("colour"))
             print("read from its successor:", colour)
             tasks.cancel_scope.cancel()

@@ -21,7 +21,7 @@ EXAMPLE = re.compile(r"^```sh\npython docs/examples/([\w/.]+)\n```\n\n```text\n(
 EXAMPLES = dict(EXAMPLE.findall((FOLDER / "README.md").read_text("utf-8")))
 """What each program prints."""
 LOGGED = {
-    "key_value_store.py": r"(default:\w+\b.*\n)+",
+    "key_value_store.py": r"(default:\w+\b.*\n)*",
     "greeter/retries.py": r"(.*/greeter.Greeter/Say .*UNAVAILABLE.*\n)+",
 }
 """The warnings that a program provokes: Raft nodes that lose their leader, and retries. The others log nothing."""

@@ -7,8 +7,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from orbit_net.errors import StateMachineFailed
-from orbit_net.raft import RaftCommand, UserCommand
+from orbit_net.errors import StateMachineFailed, StorageError
+from orbit_net.raft import RaftCommand, Recovered, UserCommand
 
 SCHEMA = """
 PRAGMA journal_mode = WAL;    -- a snapshot reads while commands write
@@ -16,6 +16,7 @@ PRAGMA synchronous = NORMAL;  -- Raft's log restores what a power failure loses
 CREATE TABLE IF NOT EXISTS counters (key TEXT PRIMARY KEY, value INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS results (number INTEGER PRIMARY KEY, id TEXT UNIQUE NOT NULL, value INTEGER);
 CREATE TABLE IF NOT EXISTS applied (only INTEGER PRIMARY KEY, log_index INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS origin (only INTEGER PRIMARY KEY, log_id TEXT NOT NULL);  -- local, so in no snapshot
 """
 INSERT = {
     "counters": "REPLACE INTO counters VALUES (?, ?)",
@@ -53,6 +54,21 @@ class Database:
     def close(self) -> None:
         """Close the database, after Raft has stopped."""
         self.connection.close()
+
+    def bind(self, log: Recovered) -> None:
+        """Record which Raft log fills this database, and refuse another: the applied index means nothing there."""
+        with closing(self.connect()) as connection, connection:  # Raft loads its log on a worker thread
+            origin = connection.execute("SELECT log_id FROM origin").fetchone()
+            if origin == (str(log.log_id),):
+                return
+            has_data = connection.execute("SELECT * FROM applied").fetchone() is not None
+            is_log_empty = not (log.entries or log.snapshot.index)
+            if has_data and (origin is not None or is_log_empty):  # an earlier version recorded no origin
+                raise StorageError(
+                    f"the database {self.path} was written from another Raft log. Move it away, and Raft rebuilds it. "
+                    "To keep its data instead, use the commands backup and restore"
+                )
+            connection.execute("REPLACE INTO origin VALUES (1, ?)", [str(log.log_id)])
 
     def get(self, key: str) -> int:
         """Return this node's value of a counter, which starts at 0."""

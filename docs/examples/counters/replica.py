@@ -1,8 +1,10 @@
 """One node of a replicated service: its gRPC handlers, and how it is founded, served and backed up."""
 
+import signal
 import sqlite3
 from collections.abc import Generator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -16,12 +18,36 @@ from generated.counters.services import AdminBase, CountersBase
 from orbit_net.errors import ConfigurationError, RaftError
 from orbit_net.model import NodeId
 from orbit_net.net import TlsConfig
-from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConfig, RaftConsensus, UserCommand, start_raft_server
+from orbit_net.raft import (
+    DurableStorage,
+    GrpcRaftTransport,
+    RaftConfig,
+    RaftConsensus,
+    RaftService,
+    Recovered,
+    UserCommand,
+)
 from orbit_net.security import ClusterSecurity
+from orbit_net.server import Server
 
 CONFIG = RaftConfig(forward=True, election_timeout=(1, 2), heartbeat_interval=0.1)
 CATCH_UP = 600  # seconds for a new node to copy the state
+GRACE = 10  # seconds for open calls when the node stops
 MAX_TEXT = 100  # characters in a key or an ID, so that a batch of rows fits into a command
+
+
+class Log(DurableStorage):
+    """Raft's log, which starts only beside the database that it has filled, or an empty one."""
+
+    def __init__(self, folder: Path, database: Database) -> None:
+        super().__init__(folder)
+        self.database = database
+
+    def load(self) -> Recovered:
+        """Read the log, and check the database before Raft restores or applies anything."""
+        stored = super().load()
+        self.database.bind(stored)
+        return stored
 
 
 @contextmanager
@@ -101,11 +127,22 @@ async def serve(node: NodeId, folder: Path, address: str, tls: TlsConfig | None)
     """Run a node. It lists no members, so with an empty folder it waits for a leader, and never founds a cluster."""
     await anyio.Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
     security = None if tls is None else ClusterSecurity(tls=tls)
-    storage = DurableStorage(folder / "raft")
     with closing(Database(folder / "counters.db")) as database:
+        storage = Log(folder / "raft", database)
         async with RaftConsensus(node, [], CONFIG, state_machine=database, storage=storage, security=security) as raft:
             await raft.start(GrpcRaftTransport(node, {node: address}))
-            await start_raft_server(raft, address, services=[Counters(raft, database), Admin(raft)])
+            async with Server([RaftService(raft), Counters(raft, database), Admin(raft)], tls=tls) as server:
+                jobs = [raft.wait_stopped, partial(stop_on_signal, raft, server)]
+                await server.serve(address, signals=(), grace=GRACE, background=jobs)
+
+
+async def stop_on_signal(raft: RaftConsensus, server: Server) -> None:
+    """Hand over the leadership before the drain, so that the other nodes wait for no election."""
+    with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        await anext(signals)
+    with suppress(RaftError):  # this node is a follower, or no other voter is up
+        await raft.transfer_leadership()
+    await server.drain(GRACE)
 
 
 async def found(node: NodeId, folder: Path, backup: Path | None) -> None:
@@ -116,8 +153,8 @@ async def found(node: NodeId, folder: Path, backup: Path | None) -> None:
     with TemporaryDirectory(dir=folder.parent) as temporary:
         draft = Path(temporary, "node")
         await anyio.Path(draft).mkdir(mode=0o700)
-        storage = DurableStorage(draft / "raft")
         with closing(Database(draft / "counters.db")) as database:
+            storage = Log(draft / "raft", database)
             async with RaftConsensus(node, [node], CONFIG, state_machine=database, storage=storage) as raft:
                 await raft.start(GrpcRaftTransport(node, {}))
                 await raft.read_index()

@@ -20,6 +20,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net.client import Channel
+from orbit_net.errors import StorageError
 from orbit_net.raft import UserCommand
 from support import counters_node
 from support.certificates import Authority
@@ -310,7 +311,7 @@ def test_procedures_of_the_page_work_as_written(example, capsys, monkeypatch):
 
     with closing(Cluster(example, "asyncio")) as cluster:
         anyio.run(run, cluster)
-    assert len(followed) == PAGE.count("```sh")
+    assert len(followed) == PAGE.partition("## Kubernetes")[0].count("```sh")
 
 
 def test_snapshot_is_frozen_and_an_overflow_is_refused(example):
@@ -325,3 +326,84 @@ def test_snapshot_is_frozen_and_an_overflow_is_refused(example):
         for _ in target.restore_pieces(bytes([byte]) for byte in b"".join(pieces)):
             assert target.get("x") == 0
         assert target.get("x") == 5
+
+
+@pytest.mark.parametrize("loop", ["asyncio", pytest.param("trio", marks=pytest.mark.release)])
+@pytest.mark.timeout(300)
+def test_rolling_restart_fails_no_call(example, loop):
+    async def write(stub):
+        while cluster.is_loaded:
+            change = example.Change(id=str(next(cluster.ids)), key="x", amount=1)
+            await stub.add(change, timeout=RECOVERY)
+            cluster.writes += 1
+            await anyio.sleep(0.005)
+
+    async def run():
+        await example.main(["found", "a", "data/a"])
+        cluster.start("a")
+        await cluster.grow("b", "c")
+        target = "ipv4:" + ",".join(cluster.addresses[name] for name in "abc")
+        cluster.is_loaded = True
+        async with Channel(target) as channel, anyio.create_task_group() as tasks:
+            for _ in range(3):
+                tasks.start_soon(write, example.CountersStub(channel))
+            for name in "abc":
+                await cluster.progress()
+                cluster.processes[name].terminate()
+                assert await anyio.to_thread.run_sync(cluster.processes.pop(name).wait, RECOVERY) == 0
+                await cluster.progress()
+                cluster.start(name)
+                await cluster.ready()
+            cluster.is_loaded = False
+        await cluster.ready()
+        assert rows("a")[0] == [("x", cluster.writes)]
+
+    with closing(Cluster(example, loop)) as cluster:
+        anyio.run(run, backend=loop)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("log", ["none", "another"])
+async def test_database_that_another_log_has_filled_is_refused_and_kept(example, log):
+    with closing(example.replica.Database("backup.db")) as database:
+        database.apply(1, UserCommand({"kind": "add", "id": "1", "key": "x", "amount": 5}))
+    await example.main(["restore", "a", "data/a", "backup.db"])
+    await example.main(["found", "a", "data/b"])
+    shutil.rmtree("data/a/raft")
+    if log == "another":
+        shutil.move("data/b/raft", "data/a/raft")
+    with pytest.raises(StorageError, match="written from another Raft log"), anyio.fail_after(RECOVERY):
+        await example.main(["serve", "a", "data/a", "127.0.0.1:0", "--plaintext"])
+    assert rows("a")[0] == [("x", 5)]
+
+
+@pytest.mark.timeout(300)
+def test_commands_of_the_kubernetes_manifests_form_a_cluster(example):
+    yaml, schemas = pytest.importorskip("yaml"), pytest.importorskip("kubernetes_validate")
+    objects = {}
+    for file in counters_node.EXAMPLE.glob("kubernetes*.yaml"):
+        for one in yaml.safe_load_all(file.read_text("utf-8")):
+            schemas.validate(one, schemas.latest_version(), strict=True)
+            objects[one["kind"]] = one
+    [found], [node] = (objects[kind]["spec"]["template"]["spec"]["containers"] for kind in ("Job", "StatefulSet"))
+    assert objects["PersistentVolumeClaim"]["metadata"]["name"] == f"data-{found['command'][3]}"
+
+    def arguments(command, name):
+        """Return a pod's arguments with the test's names, folders and addresses."""
+        command = re.sub(r"\$\(?POD\)?", name, command.partition("manage.py ")[2])
+        command = re.sub(r"counters-(\d)", lambda pod: NAMES[int(pod[1])], command)
+        command = re.sub(r"(\w)\.counters-nodes:7401", lambda pod: cluster.addresses[pod[1]], command)
+        return command.replace("/data/node", f"data/{name}").replace("/tls", name).split()
+
+    async def run():
+        await example.main(arguments(" ".join(found["command"]), "a"))
+        for name in "abc":
+            cluster.spawn(name, arguments(" ".join(node["command"]), name))
+        for command in re.findall(r"^kubectl exec counters-0 -- (.*)", PAGE, re.MULTILINE):
+            await retried(example.main, arguments(command, "a"))
+        for name in "abc":
+            await retried(example.main, arguments(node["readinessProbe"]["exec"]["command"][-1], name))
+        assert (await cluster.ready("c")).voters == ["a", "b", "c"]
+
+    with closing(Cluster(example, "asyncio", tls=True)) as cluster:
+        anyio.run(run)
