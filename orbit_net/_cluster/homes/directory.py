@@ -23,6 +23,7 @@ from orbit_net._cluster.homes.encoding import view_from_proto, view_to_proto
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.placement.custody import Custody
+from orbit_net._cluster.wal.stuck_writes import run_watched
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import (
@@ -136,7 +137,7 @@ class HomeDirectory:
         if has_log:
             await transactions.open()
         if self._store is not None:
-            self.core.record = await run_to_completion(self._store.load)
+            self.core.record = await run_watched(self._store, self._store.load)
         if self.core.record.restoring:
             raise StorageError(
                 "node.data holds an unfinished restore: empty the folder and run 'orbit-net snapshot restore' again"
@@ -192,7 +193,7 @@ class HomeDirectory:
             record = core.advance(self.addresses.keys()) if change is None else change(core.record)
             if record != core.record and self._store is not None:
                 try:
-                    await run_to_completion(self._store.save, record)
+                    await run_watched(self._store, self._store.save, record)
                 except StorageError as error:
                     self.failure = error
                     self._refresh()

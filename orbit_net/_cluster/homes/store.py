@@ -56,3 +56,6 @@ class RecordStore:
     def close(self) -> None:
         """Close the log and release its lock."""
         self._log.close()
+
+    def __repr__(self) -> str:
+        return f"<RecordStore {self._log.path}>"

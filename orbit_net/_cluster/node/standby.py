@@ -27,6 +27,7 @@ from orbit_net._cluster.node.features import Feature
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.directory import INITIAL_FILES
 from orbit_net._cluster.wal.folders import names_in
+from orbit_net._cluster.wal.stuck_writes import run_watched
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net.errors import StorageError
 from orbit_net.proto.orbit.node.services import HomesServiceBase
@@ -95,6 +96,9 @@ class UnusedLogs:
         """Release the locks. Idempotent."""
         for log in self._logs:
             log.close()
+
+    def __repr__(self) -> str:
+        return f"<UnusedLogs in {self._folder.parent}>"
 
 
 def _records(log: RecordLog) -> list[bytes]:
@@ -169,7 +173,7 @@ class Standby(Feature):
         await self._owner.open()
         if self._built is None and (folder := self._parts.config.folder) is not None:
             self._logs = UnusedLogs(Path(folder))
-            if not await run_to_completion(self._logs.open):
+            if not await run_watched(self._logs, self._logs.open, is_bulk=True):
                 self._logs = None
                 await self.load()
         if self._built is not None and self._logs is None:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.raft import RaftCore
     from orbit_net._cluster.raft.state_machine import AnyStateMachine
     from orbit_net._cluster.raft.storage.memory import Storage
+    from orbit_net._cluster.wal.stuck_writes import StuckWriteWatch
 
 
 _log = logging.getLogger("orbit_net.raft")
@@ -57,7 +58,9 @@ class Compactor:
         *,
         threshold: int,
         failed: Callable[[Exception], None],
+        watch: StuckWriteWatch,
     ) -> None:
+        self._watch = watch
         self._core = core
         self._storage = storage
         self._machine = machine
@@ -151,7 +154,8 @@ class Compactor:
             return _NotTaken()
         if self._storage.blocking:
             drawn = replace(snapshot, data=self._draw_from_thread(reader))
-            return await run_to_completion(raised_by, lambda: self._write(drawn, first))
+            with self._watch.writing(is_bulk=True):
+                return await run_to_completion(raised_by, lambda: self._write(drawn, first))
         data = []
         try:
             while (piece := self._draw(reader)) is not None:

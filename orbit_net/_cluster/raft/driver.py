@@ -87,7 +87,13 @@ class Driver:
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
         self._applier = Applier(state_machine, self.waiters, core.log.applied, wake=self._ask_turn)
         self._compactor = Compactor(
-            core, storage, state_machine, self._applier, threshold=config.snapshot_threshold, failed=self._fail
+            core,
+            storage,
+            state_machine,
+            self._applier,
+            threshold=config.snapshot_threshold,
+            failed=self._fail,
+            watch=self._writer.watch,
         )
         self._config = config
         self._send = send
@@ -303,6 +309,7 @@ class Driver:
                     finally:
                         self._compactor.stop()
         finally:
+            self._writer.watch.close()
             self.stop()
 
     def _start(self, tasks: Tasks) -> None:
@@ -378,10 +385,12 @@ class Driver:
         if seconds is not None:
             _log.warning(
                 "%s steps down as the Raft leader: for %.0f s its storage has not finished a write that the other "
-                "members have finished. Check its disk",
+                "members have finished. Check the disk of %r",
                 self.core.id,
                 seconds,
+                self._storage,
             )
+            self._writer.watch.mark_reported()
             step_down(self.core)
 
     def _apply(self) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.aio.writer_thread import WriterThread
+from orbit_net._cluster.wal.stuck_writes import StuckWriteWatch
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ class StorageWriter:
         self._waiting: deque[Callable[[], None]] = deque()
         self._raised: deque[BaseException | None] = deque()
         self._failed = False
+        self.watch = StuckWriteWatch(storage)
         self.run = self._thread.run
         """Run the writer thread until cancelled."""
 
@@ -47,7 +49,7 @@ class StorageWriter:
         # order.
         if self._storage.blocking:
             self._waiting.append(written)
-            self._thread.call(partial(self._write, write), self._on_written)
+            self._thread.call(partial(self._write, write), partial(self._on_written, self.watch.start()))
             return
         try:
             write()
@@ -65,7 +67,8 @@ class StorageWriter:
             write()
             self._failed = False
 
-    def _on_written(self, raised: BaseException | None) -> None:
+    def _on_written(self, write: object, raised: BaseException | None) -> None:
+        self.watch.end(write)
         self._raised.append(raised)
         self._wrote()
 
@@ -87,6 +90,6 @@ def as_storage_error(storage: Storage, error: BaseException) -> StorageError:
     reraise_fatal(error)
     if isinstance(error, StorageError):
         return error
-    broken = StorageError(f"{storage!r} failed with {type(error).__name__}")
+    broken = StorageError(f"{storage!r} failed with {type(error).__name__}. Fix the cause, then restart the node")
     broken.__cause__ = error
     return broken

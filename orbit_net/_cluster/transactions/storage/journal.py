@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
@@ -19,6 +20,7 @@ from orbit_net._base.validation import shown
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.storage.disk import is_built_in_write
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._cluster.wal.stuck_writes import StuckWriteWatch, run_watched
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
@@ -95,6 +97,7 @@ class Journal(Generic[Record]):
         self._queue: deque[tuple[tuple[Record, ...], Callable[[], None]]] = deque()
         self._handed_over: list[Record] = []  # a batch whose thread has not yet started to write it
         self._thread = WriterThread()
+        self._watch = StuckWriteWatch(log)
         self._lazy: list[Record] = []
         self._busy = False
         self._closed = False
@@ -106,7 +109,7 @@ class Journal(Generic[Record]):
     async def load(self) -> Any:
         """Return the log's contents. Raises :class:`StorageError`."""
         if self._log.blocking:
-            return await run_to_completion(self._log.load)
+            return await run_watched(self._log, self._log.load, is_bulk=True)
         return self._log.load()
 
     def submit(self, effects: Effects[Record], follow: Callable[[], None]) -> None:
@@ -186,7 +189,8 @@ class Journal(Generic[Record]):
                 self._busy = True
                 raised = None
                 if records:
-                    raised = await self._write_in_thread(records)
+                    with self._watch.writing():
+                        raised = await self._write_in_thread(records)
                 if raised is not None:
                     self._fail(raised)
                     return
@@ -223,7 +227,8 @@ class Journal(Generic[Record]):
         while self.failure is None:
             while not getattr(self._log, "checkpoint_due", False):  # a user's log need not have checkpoints
                 await self._grown.wait()
-            raised = await run_to_completion(raised_by, self._log.checkpoint)
+            with self._watch.writing(is_bulk=True):
+                raised = await run_to_completion(raised_by, self._log.checkpoint)
             if raised is not None:
                 self._fail(raised)
 
@@ -261,7 +266,8 @@ class Journal(Generic[Record]):
 
         if self._log.blocking:
             # Flush even if the caller is being cancelled.
-            await run_cleanup(close)
+            with closing(self._watch), self._watch.writing():
+                await run_cleanup(close)
         else:
             close()
 
