@@ -89,6 +89,7 @@ TRANSPORTS = (
     "rpc/server/test_drain.py",
     "rpc/transport/test_lagging_peer.py",
     "system/simulation/test_own_participants.py",
+    "system/simulation/test_raft_disks.py",
     "system/test_block_errors.py",
     "system/test_failing_loops.py",
 )

@@ -35,6 +35,9 @@ class VirtualDisk:
         self.syncs = 0
         self.failures = 0
         """How many errors there were."""
+        self.fails_next_sync = False
+        self.hung_until = 0.0
+        """No sync returns before this time."""
         self._host = host
         self._random = host.world.random
         self._root = Folder()
@@ -76,12 +79,21 @@ class VirtualDisk:
 
     def _sync(self):
         self.syncs += 1
+        if self.hung_until > self.done:
+            self.wait(self.hung_until)
         return self._spend(self.pace.sync + self._random.random() * self.pace.spread)
 
     def _fails(self):
         fails = self.errors > self._random.random()
         self.failures += fails
         return fails
+
+    def _sync_fails(self):
+        if not self.fails_next_sync:
+            return self._fails()
+        self.fails_next_sync = False
+        self.failures += 1
+        return True
 
     # --- what Files has --------------------------------------------------------------------------
 
@@ -192,6 +204,7 @@ class _Handle:
 
     def __init__(self, disk, file, life):
         self._disk, self._file, self._life = disk, file, life
+        self._is_truncated = False
 
     def _open(self):
         host = self._disk._host
@@ -207,6 +220,10 @@ class _Handle:
         return bytes(self._open().content[offset : offset + size])
 
     def write(self, offset, data):
+        if self._is_truncated and data and self._open().content[offset:] == data:
+            # A recovery writes its tail again. That needs no space, and draws no number that would change old seeds.
+            self._open().write(self._disk._host.world.now, self._disk.done, offset, bytes(data))
+            return
         file, now = self._open(), self._disk._transfer(len(data))
         if self._disk._fails():
             some = (offset + len(data) // 2) // SECTOR * SECTOR - offset  # a full disk takes whole sectors
@@ -215,11 +232,12 @@ class _Handle:
         file.write(self._disk._host.world.now, now, offset, bytes(data))
 
     def truncate(self, size):
+        self._is_truncated = True
         self._open().truncate(self._disk._transfer(0), size)
 
     def sync(self):
         file, now = self._open(), self._disk._sync()
-        if self._disk._fails():
+        if self._disk._sync_fails():
             file.forget()
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         file.sync(self._disk._host.world.now, now)

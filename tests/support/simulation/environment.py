@@ -116,6 +116,8 @@ def environment(world):
         mock.patch.object(from_thread, "run_sync", from_thread_run_sync),
         mock.patch.object(WriterThread, "call", call),
         mock.patch.object(WriterThread, "run", run),
+        # This timer only logs, and its turns would shorten the runs in which the deliberate bugs are found.
+        mock.patch("orbit_net._cluster.wal.stuck_writes._call_later", lambda delay, callback: lambda: None),
         mock.patch.object(os, "urandom", world.random.randbytes),
         mock.patch.object(random, "_urandom", world.random.randbytes),
         mock.patch.object(random.Random, "seed", seed),

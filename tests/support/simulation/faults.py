@@ -58,6 +58,7 @@ class Faults:
         self.world.network.conditions = Conditions()
         for host in self.world.hosts.values():
             host.disk.pace, host.disk.errors = Pace(), 0.0
+            host.disk.fails_next_sync, host.disk.hung_until = False, 0.0
             self.revive(host)
 
     def _host(self):

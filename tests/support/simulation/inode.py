@@ -8,6 +8,8 @@ SECTOR = 512
 _UNWRITTEN = 200
 """Steps after which a file system writes the older half by itself, sync or not."""
 _SYNC = ("sync",)
+_CLEAN = "clean"
+"""The third field of a write that is in the cache, but will never reach the disk."""
 
 
 class _Journal:
@@ -61,6 +63,7 @@ class File(_Journal):
         super().__init__()
         self.content = bytearray()
         self._durable = bytearray()
+        self._cached = None  # after a failed sync: the durable content, with the clean pages that the disk lacks
 
     def write(self, now, when, offset, data):
         if len(self._steps) > _UNWRITTEN:
@@ -75,24 +78,32 @@ class File(_Journal):
 
     def forget(self):
         """Model a failed fsync: dirty data stays cached but is marked clean."""
-        while self._steps and self._steps[-1][1] is not _SYNC:
-            self._steps.pop()
+        if self._cached is None:
+            self._cached = bytearray(self._durable)
+        for place in reversed(range(len(self._steps))):
+            when, step = self._steps[place]
+            if step is _SYNC:
+                break
+            self._steps[place] = when, (*step[:2], _CLEAN)
 
     def flip(self, now, bit):
         self._settle(now)
-        for data in (self.content, self._durable):
+        for data in (self.content, self._durable, self._cached or b""):
             if bit // 8 < len(data):
                 data[bit // 8] ^= 1 << bit % 8
 
-    def _keep(self, offset, data):
-        _apply(self._durable, offset, data)
+    def _keep(self, offset, data, state=None):
+        if state is not _CLEAN:
+            _apply(self._durable, offset, data)
+        if self._cached is not None:
+            _apply(self._cached, offset, data)
 
     def end_process(self, now):
         """Undo what the process had not done by now."""
         steps = self._done(now)
-        self.content = bytearray(self._durable)
-        for step in steps:
-            _apply(self.content, *step)
+        self.content = bytearray(self._durable if self._cached is None else self._cached)
+        for offset, data, *_ in steps:
+            _apply(self.content, offset, data)
 
     def lose_power(self, now, random):
         """Keep the durable data and a random part of the unsynced writes.
@@ -100,7 +111,8 @@ class File(_Journal):
         The sectors of one write reach the disk in any order. The new size of a file may be there before them: then they
         are zeros. What was to follow such a write is not there.
         """
-        pending, fate = self._done(now), random.random()
+        pending = [step for step in self._done(now) if step[-1] is not _CLEAN]
+        fate, self._cached = random.random(), None
         for offset, data in pending if fate > 0.3 else ():
             if fate > 0.6 or data is None:
                 self._keep(offset, data)

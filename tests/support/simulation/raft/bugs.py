@@ -17,6 +17,7 @@ from orbit_net._cluster.raft.forwarding.intake import ForwardIntake
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.waiters import Waiters
+from orbit_net._cluster.wal import record_log
 from orbit_net._cluster.wal.record_log import RecordLog, Segment
 from orbit_net.raft import DurableStorage, Membership, RaftCore, RaftLog
 from support.mutation import Bug
@@ -25,6 +26,8 @@ from support.simulation.raft.variant import (
     CHANGES,
     CRASHES,
     CROWDS,
+    FAILED_SYNCS,
+    HANGS,
     HEIRS,
     LEARNERS,
     LEASES,
@@ -294,6 +297,10 @@ BUGS = {
     ),
     # --- storage
     "entries are not synced": Bug(Segment, "append", "self._file.sync()", "pass"),
+    "the tail of a failed sync is not written again": Bug(
+        record_log, "recover", "if synced < size:", "if False:", FAILED_SYNCS
+    ),
+    "a leader whose disk hangs does not step down": Bug(Driver, "_check_disk", "step_down(self.core)", "pass", HANGS),
     "a checkpoint forgets the vote": Bug(DurableStorage, "persist", "self._hard_state = hard_state", "pass", CRASHES),
     "replaced entries are read back": Bug(
         DurableStorage, "_load", "del entries[max(0, appended[0].index - entries[0].index) :]", "pass"

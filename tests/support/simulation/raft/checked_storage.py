@@ -34,6 +34,7 @@ class CheckedStorage:
     def forget(self):
         """Reset the expected state to empty."""
         self._under_way = []  # (when it is done, what)
+        self._before_load = None  # (when the last load's syncs are done, what was known until then)
         self.state = HardState()
         self.kept = _whole(Snapshot())
         self.entries = {}
@@ -42,6 +43,11 @@ class CheckedStorage:
     def open(self, storage):
         """Wrap the instance that a restarted node has opened."""
         self._settle()
+        if self._before_load is not None and self._host.ended < self._before_load[0]:
+            self.state, self.kept, self.entries, self._last, self._under_way = self._before_load[1]
+        self._before_load = None
+        for under_way in self._under_way:  # its process has ended, so it never finishes
+            under_way[0] = math.inf
         self._storage, self._life = storage, self._host.lives
         return self
 
@@ -62,6 +68,8 @@ class CheckedStorage:
             self.forget()
             self._under_way = [[self._host.disk.done, (found.hard_state, None, None)]]
             return found
+        known = self.state, self.kept, dict(self.entries), self._last, self._under_way
+        self._before_load = self._host.disk.done, known
         self._compare(found)
         self.lost = self.lost and (nothing or found.hard_state.newcomer)
         self._under_way = []

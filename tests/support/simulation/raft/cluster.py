@@ -14,7 +14,7 @@ from support.simulation.raft.clients import Clients
 from support.simulation.raft.faults import RaftFaults
 from support.simulation.raft.ledger import Ledger
 from support.simulation.raft.member import Member
-from support.simulation.raft.variant import SNAPSHOTS, Variant
+from support.simulation.raft.variant import HANGS, SNAPSHOTS, Variant
 from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
@@ -28,6 +28,8 @@ _FIRST_FORWARDING_SEED = 26
 """From here on, the nodes of every second seed forward. Lower seeds must find the bugs of nodes that do not."""
 _FIRST_SLOW_SNAPSHOT_SEED = 26
 """From here on, snapshots take time in every third seed and in ``SNAPSHOTS``. The deliberate bugs have lower seeds."""
+_FIRST_DISK_FAULT_SEED = 100
+"""From here on, two seeds in five add failed syncs and hung disks, and one in fifteen has only hung disks."""
 _BUSY = 2_000
 """Turns of event loops in a calm second: with more, messages breed messages."""
 
@@ -44,6 +46,10 @@ class Cluster:
                 variant = variant.forwarding()
             if seed >= _FIRST_SLOW_SNAPSHOT_SEED and (seed % 3 == 0 or targets_snapshots):
                 variant = variant.with_slow_snapshots()
+            if seed >= _FIRST_DISK_FAULT_SEED and seed % 5 < 2:
+                variant = variant.with_disk_faults()
+            elif seed >= _FIRST_DISK_FAULT_SEED and seed % 15 == 2:
+                variant = HANGS.forwarding() if variant.config.forward else HANGS
         self.variant = variant
         world.network.conditions = variant.network
         founders = [NodeId(name) for name in "abcdefg"[: variant.nodes]]
@@ -56,7 +62,7 @@ class Cluster:
             self.members[node.key].boot()
         self.clients = Clients(self, 0.15)
         self.faults = Faults(world, variant.trouble, self.boot)
-        troubles = RaftFaults(self)
+        troubles = self._troubles = RaftFaults(self)
         self.faults.kinds = [getattr(troubles, kind, None) or getattr(self.faults, kind) for kind in variant.kinds]
 
     def __enter__(self):
@@ -108,9 +114,8 @@ class Cluster:
         disk = member.host.disk
         if error is not None and not (isinstance(error, StorageError) and disk.failures):
             self.world.broke(error)
-        # After a failed sync, cached data looks durable but is not, so reboot the host.
         disk.errors, disk.failures = 0.0, 0
-        self.faults.crash(member.host)
+        self._troubles.restart(member.host)
 
     # --- checks ----------------------------------------------------------------------------------
 

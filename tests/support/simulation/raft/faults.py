@@ -7,8 +7,18 @@ from pathlib import Path
 from orbit_net._cluster.raft.consensus import last_applied, learn_commit
 from orbit_net.errors import OrbitError, ProposalDropped
 from orbit_net.raft import HeartBeat, Membership, encode_command
+from support.simulation.violation import InvariantViolation
 
 __all__ = ["RaftFaults"]
+
+_HANG = 20
+"""Seconds for which a disk hangs. It ends early enough in the calm after the last fault."""
+_TAKEOVER = 14
+"""Seconds after which the others must serve: 5 until the leader steps down, and time for several elections."""
+_CATCH_UP = 4
+"""Seconds between the end of a hang and the next one."""
+_POWER_CUT = 8.0
+"""Most seconds from a restart after a failed sync to a power cut. Within them the node acknowledges more writes."""
 
 
 class RaftFaults:
@@ -17,6 +27,8 @@ class RaftFaults:
     def __init__(self, cluster):
         self._cluster = cluster
         self._random = cluster.world.random
+        self._hung_until = 0.0
+        self._keeps_cache = set()  # hosts whose next exit is followed by no reboot
 
     def _member(self):
         return self._random.choice(list(self._cluster.members.values()))
@@ -80,6 +92,52 @@ class RaftFaults:
             self._cluster.world.after(self._random.choice([0.0, 0.05, 2.0]) * self._random.random(), deliver, member)
 
     # --- disks -----------------------------------------------------------------------------------
+
+    def fail_sync(self):
+        """Fail a node's next sync, which leaves clean pages. Its process restarts, and later the power fails."""
+        host = self._member().host
+        self._cluster.world.say(f"the next sync of {host.name} fails")
+        host.disk.fails_next_sync = True
+        self._keeps_cache.add(host)
+
+    def restart(self, host):
+        """Restart a node that has exited: with a reboot, unless that is left for later by :meth:`fail_sync`."""
+        faults, world = self._cluster.faults, self._cluster.world
+        if host not in self._keeps_cache:
+            faults.crash(host)
+            return
+        self._keeps_cache.remove(host)
+        faults.kill(host)
+        world.after(self._random.random() * _POWER_CUT, faults.strike, lambda: faults.crash(host))
+
+    def hang_disk(self):
+        """Stall one disk at a time, mostly the leader's. Without other faults, the others must keep committing."""
+        cluster, world = self._cluster, self._cluster.world
+        leader = cluster.leader()
+        if leader is None or world.now < self._hung_until:
+            return
+        host = (leader if self._random.random() < 0.7 else self._member()).host
+        world.say(f"the disk of {host.name} hangs")
+        host.disk.hung_until = world.now + _HANG
+        self._hung_until = host.disk.hung_until + _CATCH_UP
+        if set(cluster.variant.troubles) == {"hang_disk"}:
+            self._expect_progress(host)
+
+    def _expect_progress(self, host):
+        cluster, world = self._cluster, self._cluster.world
+        started, writes = world.now, []
+
+        def write():
+            if (leader := cluster.leader()) is not None:
+                writes.append(cluster.clients.ask(leader, "write"))
+
+        def check():
+            if not any((each.returned or 0) > started + _TAKEOVER for each in writes):
+                raise InvariantViolation(f"no write succeeds while the disk of {host.name} hangs")
+
+        for second in range(_HANG - 1):
+            world.after(second, write)
+        world.after(_HANG - 1, check)
 
     def lose_disk(self, member=None):
         """Crash a node and destroy its disk, a file or a bit, if the cluster can tolerate that.

@@ -64,6 +64,10 @@ class Variant:
         """Return this variant with state machines whose snapshots take time."""
         return replace(self, slow_snapshots=True)
 
+    def with_disk_faults(self):
+        """Return this variant with failed syncs that no reboot follows, and with hung disks."""
+        return replace(self, troubles=(*self.troubles, "fail_sync", "hang_disk"))
+
     @classmethod
     def of(cls, random):
         """Generate a random variant, or occasionally pick a preset that targets one class of bug."""
@@ -134,6 +138,10 @@ CRASHES = Variant(
     config=replace(_CONFIG, snapshot_threshold=2),
 )
 """Nodes recover repeatedly from disks that hold little more than a snapshot."""
+FAILED_SYNCS = Variant(network=Conditions(), spares=0, trouble=1.5, troubles=("fail_sync",))
+"""Nodes restart on a page cache that has more than their disk, and lose power later."""
+HANGS = Variant(network=Conditions(), spares=0, troubles=("hang_disk",))
+"""One disk after the other hangs, while the other nodes must keep committing."""
 CROWDS = Variant(
     nodes=5,
     network=Conditions(loss=0.2, repeat=0.5, spread=0.3),
