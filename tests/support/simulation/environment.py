@@ -117,7 +117,7 @@ def environment(world):
         mock.patch.object(WriterThread, "call", call),
         mock.patch.object(WriterThread, "run", run),
         # This timer only logs, and its turns would shorten the runs in which the deliberate bugs are found.
-        mock.patch("orbit_net._cluster.wal.stuck_writes._call_later", lambda delay, callback: lambda: None),
+        mock.patch("orbit_net._cluster.wal.stuck_writes._call_later", return_value=lambda: None),
         mock.patch.object(os, "urandom", world.random.randbytes),
         mock.patch.object(random, "_urandom", world.random.randbytes),
         mock.patch.object(random.Random, "seed", seed),
