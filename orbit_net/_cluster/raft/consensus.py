@@ -20,7 +20,6 @@ from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
@@ -51,6 +50,7 @@ from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
+from orbit_net._cluster.wal.stuck_writes import run_watched
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
@@ -301,7 +301,7 @@ class RaftConsensus(Openable):
             await checkpoint()
             core, data = load()
         else:
-            core, data = await run_to_completion(load)
+            core, data = await run_watched(storage, load, is_bulk=True)
         if data is not None:
             await restore_at_start(machine, data)
         return core

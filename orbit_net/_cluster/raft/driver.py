@@ -132,6 +132,8 @@ class Driver:
         waiter = PendingRequest()
 
         def append() -> None:
+            if self.defers(append, waiter):
+                return
             index = self.core.propose(command, timestamp=_now())
             self.waiters.expect(waiter, index, self.core.term)
 
@@ -144,12 +146,28 @@ class Driver:
         waiter = report.proposal()
 
         def append() -> None:
+            if self.defers(append, waiter):
+                return
             index = self.core.propose(command, timestamp=_now(), context=waiter.context)
             self.waiters.expect(waiter, index, self.core.term)
             report.appended(waiter)
 
         self._enqueue(append, waiter)
         return waiter
+
+    def defers(self, append: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
+        """Keep a command for a later turn, and return True, until a new cluster has committed its first entry.
+
+        If the first leader is cut off before that, the others generate another cluster ID. It can adopt theirs only
+        while its log has nothing else.
+        """
+        core = self.core
+        if core.log.commit or not (self.is_leader and core.cluster_id.number and core.cluster_id.replaceable):
+            return False
+        if len(core.log.membership.voters) == 1 or not core.eligibility.possible(core.log.membership):
+            return False
+        self._requests.append((append, waiter))
+        return True
 
     def _reporting(self) -> NodeReport:
         """Return the emitter of observer events, created on first use."""

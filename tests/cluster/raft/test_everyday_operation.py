@@ -8,8 +8,9 @@ from itertools import count
 import anyio
 import pytest
 
-from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, StorageError
+from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError, StorageError
 from orbit_net.raft import (
+    AppendEntriesRequest,
     GrpcRaftTransport,
     KeyValueStore,
     MemoryStorage,
@@ -215,3 +216,22 @@ async def test_forwarded_commands_that_are_sent_again_keep_their_order(disturban
                 tasks.start_soon(propose)
                 await anyio.sleep(0.05)
         assert cluster.machines[proposer].items == list(range(100))
+
+
+@pytest.mark.parametrize("config", [CONFIG, FORWARDING], ids=["direct", "forwarding"])
+async def test_first_leader_that_is_cut_off_with_a_proposal_rejoins(config):
+    async with memory_cluster((), config=config, transport=ForwardingTransport) as cluster:
+        cluster.drops = lambda message: isinstance(message, AppendEntriesRequest)
+        for node in (A, B, C):
+            await cluster.start(node)
+        [first] = await eventually(lambda: [raft for raft in cluster.nodes.values() if raft.is_leader()])
+        cluster.isolated.add(first.node_id)
+        cluster.drops = lambda message: False
+        for node in cluster.followers():  # they have seen no log, as if the others could not be reached
+            await cluster.stop(node)
+            await cluster.start(node, storage=Disk())
+        with pytest.raises(RaftError):
+            await first.propose(UserCommand(1), timeout=10)
+        await (await cluster.leader()).propose(UserCommand(2))
+        cluster.isolated.clear()
+        await eventually(lambda: cluster.machines[first.node_id].items == [2])

@@ -49,7 +49,8 @@ class ForwardIntake:
         if request.term != self._term:
             return  # no rejection: this node may have appended a copy before it restarted
         if request.commands:
-            self._append_once(request, reply, received_at)
+            if not self._driver.defers(partial(self.serve, request, reply, received_at)):
+                self._append_once(request, reply, received_at)
         elif request.is_read and not self._refusal(request):
             self._start_read(request, reply)
         else:
