@@ -560,6 +560,13 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         of three nodes that sync their logs to disk.""",
         {title: _relative(work, ["rate"], "") for title, work in _CALLERS.items()},
     ),
+    "raft-restart": (
+        "A rolling restart",
+        """Each of three nodes gets SIGTERM and is started again, the leader first. One client writes without a pause,
+        through a node whose turn it is not, and gives up a write after 1 s. The table shows its longest time between
+        two writes. Both programs have their default timing, and hand over the leadership before they exit.""",
+        {"longest stall": _value("trial", ["ms"], " ms"), "failed writes": _failed_calls},
+    ),
     "raft-cpu": (
         "The CPU time of Raft",
         """The table shows the CPU time of three nodes together, each in its own process. They are idle, or 64 writers

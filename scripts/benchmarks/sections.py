@@ -261,6 +261,15 @@ SECTIONS = {
         ],
         stretch=3,
     ),
+    "raft-restart": Section(
+        ("trial",),
+        [
+            Peer("etcd", "clusters.raft.restart", argument="etcd"),
+            *(Peer(f"orbit_net, {loop}", "clusters.raft.restart", argument=loop) for loop in ("asyncio", "trio")),
+        ],
+        max_repetitions=7,
+        warms_up=False,
+    ),
     "raft-cpu": Section(
         ("idle", "many"),
         [

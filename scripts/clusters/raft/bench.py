@@ -5,10 +5,11 @@ from __future__ import annotations
 import random
 import subprocess
 import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import anyio
 from benchmarks.processes import Missing
@@ -62,25 +63,40 @@ async def _through_follower(cluster: Cluster, writers: int, seconds: float) -> F
     return await repeat(put, writers, seconds, partial(cpu_seconds, cluster.processes.pids))
 
 
-async def _etcd(folder: Path, stack: AsyncExitStack) -> Started:
+class EtcdMember(NamedTuple):
+    client: str
+    command: list[str]
+
+
+def etcd_members(folder: Path) -> dict[str, EtcdMember]:
+    """Return three members on loopback addresses of their own, by name."""
     if (binary := find_etcd()) is None:
         raise Missing("etcd is not installed")
     net = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
-    hosts = {f"e{number}": f"{net}.{number}" for number in (1, 2, 3)}
-    peers, processes = {name: f"{host}:2380" for name, host in hosts.items()}, stack.enter_context(Processes())
-    for name, host in hosts.items():
-        command = etcd_command(binary, name, folder / name, f"{host}:2379", peers)
-        processes.start(name, command, output=subprocess.DEVNULL)
-    stub = KvStub(await _leader([await stack.enter_async_context(Channel(f"{host}:2379")) for host in hosts.values()]))
+    peers = {f"e{number}": f"{net}.{number}:2380" for number in (1, 2, 3)}
+    clients = {f"e{number}": f"{net}.{number}:2379" for number in (1, 2, 3)}
+    return {
+        name: EtcdMember(client, etcd_command(binary, name, folder / name, client, peers))
+        for name, client in clients.items()
+    }
+
+
+async def _etcd(folder: Path, stack: AsyncExitStack) -> Started:
+    processes, channels = stack.enter_context(Processes()), {}
+    for name, member in etcd_members(folder).items():
+        processes.start(name, member.command, output=subprocess.DEVNULL)
+        channels[name] = await stack.enter_async_context(Channel(member.client))
+    stub = KvStub(channels[await etcd_leader(channels)])
     return lambda number: stub.put(PutRequest(key=b"key-%d" % number, value=_VALUE.encode()), timeout=3.0), processes
 
 
-async def _leader(channels: list[Channel]) -> Channel:
+async def etcd_leader(channels: Mapping[str, Channel]) -> str:
+    """Wait for a leader, and return its name."""
     with anyio.fail_after(30):
         while True:
-            for channel in channels:
+            for name, channel in channels.items():
                 with suppress(RpcError):
                     status = await MaintenanceStub(channel).status(StatusRequest())
                     if status.leader == status.header.member_id:
-                        return channel
+                        return name
             await anyio.sleep(0.1)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import signal
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import anyio
@@ -12,6 +14,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 from clusters.json_codec import JsonCodec
 from clusters.raft.store import StoreService
+from orbit_net.errors import RaftError
 from orbit_net.model import NodeId
 from orbit_net.raft import (
     DurableStorage,
@@ -31,7 +34,7 @@ RAFT_PORT, STORE_PORT = 7000, 7001
 async def run(
     name: str, hosts: dict[str, str], entry: str, storage: Storage, store: KeyValueStore, config: RaftConfig | None
 ) -> None:
-    """Serve until killed; clients come to the address ``entry``."""
+    """Serve until SIGTERM; clients come to the address ``entry``."""
     addresses = {NodeId(peer): f"{host}:{RAFT_PORT}" for peer, host in hosts.items()}
     consensus = RaftConsensus(NodeId(name), list(addresses), config, state_machine=store, storage=storage)
     services = [StoreService(consensus, store)]
@@ -43,8 +46,12 @@ async def run(
         await consensus.start(GrpcRaftTransport(NodeId(name), addresses))
         await tasks.start(start_raft_server, consensus, f"{hosts[name]}:{RAFT_PORT}")
         await server.listen(entry)
-        print("ready", flush=True)
-        await consensus.wait_stopped()
+        with anyio.open_signal_receiver(signal.SIGTERM) as signals:  # the Raft server raises the node's failure
+            print("ready", flush=True)
+            await anext(signals)
+        with suppress(RaftError):
+            await consensus.transfer_leadership()
+        tasks.cancel_scope.cancel()
 
 
 if __name__ == "__main__":
