@@ -89,7 +89,8 @@ class ForwardingCore:
         self._handshake: _Batch | None = None
         self._accepted_term = 0  # the term whose leader has accepted the handshake
         self._membership_index = 0
-        self._paused_until = -inf
+        self._paused_until = 0, -inf
+        """A term and a time: a pause ends with its leader, so that a transfer delays nothing further."""
         self._failure = ""
         self._applied = raft.log.applied
         self._applied_term = 0
@@ -184,7 +185,7 @@ class ForwardingCore:
             return []
         # Without an entry of this term, the log may lack the cluster ID, which the leader requires.
         is_following = raft.log.last_term == raft.term or raft.leader in raft.config.trusted
-        if raft.leader is None or not is_following or now < self._paused_until:
+        if raft.leader is None or not is_following or (raft.term, now) < self._paused_until:
             return []
         if self._membership_index != raft.log.membership_index:  # this node may have been removed
             self._membership_index, self._accepted_term = raft.log.membership_index, 0
@@ -274,7 +275,7 @@ class ForwardingCore:
                 self._expect(call, batch, index, request.commands[position][0])
             else:
                 rejected.append((call, request.commands[position][0]))
-                self._paused_until = now + self._config.heartbeat_interval
+                self._paused_until = request.term, now + self._config.heartbeat_interval
         self._queue_again(rejected)
 
     def _expect(self, call: PendingRequest, batch: _Batch, index: int, command: bytes) -> None:
@@ -292,7 +293,7 @@ class ForwardingCore:
         if term != self._raft.term:
             return
         self._accepted_term, self._handshake, self._failure = 0, None, reason
-        self._paused_until = now + self._config.heartbeat_interval
+        self._paused_until = term, now + self._config.heartbeat_interval
         for batch in (self._sent, self._sent_reads):
             if batch is not None:
                 batch.due = -inf
