@@ -168,6 +168,14 @@ def _failed_calls(samples: Samples, peer: str) -> str:
     return f"{sum(figures['failed']):g} of {sum(figures['calls_made']):,.0f}"
 
 
+def _median_stall(samples: Samples, peer: str) -> str:
+    return f"{_figure(median(samples[peer]['trial']['ms']))} ms"  # no interval: the samples have two modes
+
+
+def _worst_stall(samples: Samples, peer: str) -> str:
+    return f"{_figure(max(samples[peer]['trial']['ms']))} ms"
+
+
 def _survival(samples: Samples, peer: str) -> str:
     figures = samples[peer]["trial"]
     if not all(figures["survived"]):
@@ -563,9 +571,10 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     "raft-restart": (
         "A rolling restart",
         """Each of three nodes gets SIGTERM and is started again, the leader first. One client writes without a pause,
-        through a node whose turn it is not, and gives up a write after 1 s. The table shows its longest time between
-        two writes. Both programs have their default timing, and hand over the leadership before they exit.""",
-        {"longest stall": _value("trial", ["ms"], " ms"), "failed writes": _failed_calls},
+        through a node whose turn it is not, and gives up a write after 1 s. The *stall* of a repetition is the
+        longest time between two writes. Both programs have their default timing, and hand over the leadership
+        before they exit.""",
+        {"stall, median": _median_stall, "stall, worst": _worst_stall, "failed writes": _failed_calls},
     ),
     "raft-cpu": (
         "The CPU time of Raft",
