@@ -212,6 +212,7 @@ class RaftConsensus(Openable):
         self._router: MessageRouter | None = None
         self._forward_intake: ForwardIntake | None = None
         self._forwarder: Forwarder | None = None
+        self._removals: set[RemovalCheck] = set()
         self._tasks = TaskOwner("a RaftConsensus")
         self._conditions = Conditions()
         self._stopped = anyio.Event()
@@ -501,6 +502,7 @@ class RaftConsensus(Openable):
         """
         driver = self._running()
         self._require_messages("transfer leadership")
+        await self._wait_for_removals(set(self._removals), timeout)
         waiter = driver.transfer_leadership(None if target is None else str(target))
         _, successor = await self._settle(driver, self.config.limit(timeout), waiter)
         term = driver.core.term
@@ -540,6 +542,7 @@ class RaftConsensus(Openable):
                 raise ProposalDropped(f"cannot add {node_id} to the Raft cluster: it is already a voter")
             return now.with_learner(name, address)
 
+        await self._wait_for_removals(set(self._removals), timeout)
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
         if self._checks_members:
             warn_of_unshared_addresses(driver.core, name, transport_of(self))
@@ -574,6 +577,7 @@ class RaftConsensus(Openable):
         assert self._router is not None
         self._router.check_address(address)
         name = str(node_id)
+        await self._wait_for_removals(set(self._removals), timeout)
         return await self._change(driver, lambda now: now.moved(name, address), NodeJoin(node_id, address), timeout)
 
     @checkpoint_failures
@@ -594,15 +598,28 @@ class RaftConsensus(Openable):
                 raise ProposalDropped(f"cannot remove {node_id}: it is not a member of the Raft cluster")
             if (reason := check.objection()) is not None:  # again, because another removal may have come first
                 raise ProposalDropped(reason)
+            self._removals.discard(check)
             return now.without(name)
 
-        driver.in_next_turn(partial(begin_round, driver.core))
+        earlier = set(self._removals)
+        self._removals.add(check)
         try:
-            await self._until(lambda: check.objection() is None, timeout)
-        except OutcomeUnknown:
-            if (reason := check.objection()) is not None:
-                raise ProposalDropped(reason) from None
-        return await self._change(driver, without, NodeLeave(node_id), timeout)
+            await self._wait_for_removals(earlier, timeout)
+            driver.in_next_turn(partial(begin_round, driver.core))
+            try:
+                await self._until(lambda: check.objection() is None, timeout)
+            except OutcomeUnknown:
+                if (reason := check.objection()) is not None:
+                    raise ProposalDropped(reason) from None
+            return await self._change(driver, without, NodeLeave(node_id), timeout)
+        finally:
+            self._removals.discard(check)
+
+    async def _wait_for_removals(self, earlier: set[RemovalCheck], timeout: Timeout) -> None:
+        """Keep a call from overtaking the removals that wait for their check."""
+        if earlier:
+            with suppress(OutcomeUnknown):  # those are about to be refused
+                await self._until(lambda: earlier.isdisjoint(self._removals), timeout)
 
     async def _change(
         self,

@@ -100,6 +100,7 @@ class Driver:
         self._changed = changed
         self._messages: deque[Message] = deque()
         self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
+        self._deferred: list[tuple[Callable[[], None], PendingRequest | None]] = []
         self._committed: EntryId | None = None
         """An entry that is known to be committed, until this node's log has committed it too."""
         self._clock = current_backend().clock
@@ -166,7 +167,7 @@ class Driver:
             return False
         if len(core.log.membership.voters) == 1 or not core.eligibility.possible(core.log.membership):
             return False
-        self._requests.append((append, waiter))
+        self._deferred.append((append, waiter))
         return True
 
     def _reporting(self) -> NodeReport:
@@ -209,6 +210,8 @@ class Driver:
         waiter = PendingRequest()
 
         def transfer() -> None:
+            if self._deferred and self.defers(transfer, waiter):  # it would reject those commands
+                return
             self.core.transfer_leadership(target)
             waiter.succeed(self.core.transferee)
 
@@ -304,7 +307,7 @@ class Driver:
         if isinstance(failure, StateMachineFailed):
             # A proposer would take it for its command's result, although other nodes may apply the command.
             failure, reason = None, f"{reason}: its state machine has failed"
-        requests, self._requests = self._requests, deque()
+        requests = self._take_requests()
         for _, waiter in requests:
             if waiter is not None and not waiter.done:
                 waiter.fail(failure or ProposalDropped(reason))
@@ -432,8 +435,15 @@ class Driver:
                 extra={"refused": rejected_messages.count},
             )
 
-    def _run_requests(self) -> None:
+    def _take_requests(self) -> deque[tuple[Callable[[], None], PendingRequest | None]]:
         requests, self._requests = self._requests, deque()
+        if self._deferred:
+            requests.extendleft(reversed(self._deferred))
+            self._deferred = []
+        return requests
+
+    def _run_requests(self) -> None:
+        requests = self._take_requests()
         for action, waiter in requests:
             try:
                 action()

@@ -1,7 +1,8 @@
 """The check that the voters who remain after a removal can commit it.
 
 A change of members takes effect when it is appended (thesis §4.1). Without a majority of the remaining voters, it can
-be neither committed nor undone. So the leader first waits for responses to a new round of heartbeats.
+be neither committed nor undone. So the leader first waits for responses to a new round of heartbeats. A
+member whose disk hangs still responds, so it must also have stored the log.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class RemovalCheck:
     def __init__(self, core: RaftCore, name: str) -> None:
         self._core = core
         self._name = name
-        self._term = core.term
+        self._term, self._last_index = core.term, core.log.last_index
         self._rounds = {peer: progress.acked for peer, progress in core.progress.items()}
 
     def objection(self) -> str | None:
@@ -32,7 +33,8 @@ class RemovalCheck:
         earlier = self._rounds if core.term == self._term else {}  # each term counts its rounds from 0
         responding = {core.id}
         for peer, progress in core.progress.items():
-            if progress.admitted and progress.acked > earlier.get(peer, 0):
+            has_log = progress.match >= min(self._last_index, core.log.last_index)
+            if progress.admitted and has_log and progress.acked > earlier.get(peer, 0):
                 responding.add(peer)
         remaining = voters - {self._name}
         silent = remaining - responding
@@ -40,5 +42,5 @@ class RemovalCheck:
             return None
         return (
             f"cannot remove {self._name}: the remaining voters have no majority without {', '.join(sorted(silent))}, "
-            "which did not respond or cannot vote yet. Nothing has changed; restart or remove those first"
+            "which are down, behind or cannot vote yet. Nothing has changed; restart or remove those first"
         )

@@ -20,6 +20,8 @@ def after_sending(failure: Exception) -> Exception:
         error = _combined(type(failure), (text,), vars(failure))
     except TypeError:  # a program's class may not allow a subclass
         error = OutcomeUnknown(text)
+    if isinstance(failure, OSError) and isinstance(error, OSError):  # these are not in vars()
+        error.errno, error.strerror, error.filename = failure.errno, failure.strerror, failure.filename
     error.__cause__ = failure
     return error
 

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import logging
 from contextlib import closing, contextmanager
+from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.observe.topics import stopwatch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -46,7 +48,7 @@ class StuckWriteWatch:
         """Record the start of a write, and return the argument for :meth:`end`."""
         write = object()
         self._writes[write] = self._checks, _BULK_CHECKS if is_bulk else _APPEND_CHECKS
-        if self._cancel_timer is None:
+        if self._cancel_timer is None and not _is_time_virtual():
             self._cancel_timer = _call_later(_INTERVAL, self._check)
         return write
 
@@ -98,6 +100,11 @@ async def run_watched(log: object, function: Callable[..., Result], *args: objec
     """Call a function that writes to ``log`` as :func:`run_to_completion` does, with a watch of its own."""
     with closing(StuckWriteWatch(log)) as watch, watch.writing(is_bulk=is_bulk):
         return await run_to_completion(function, *args)
+
+
+def _is_time_virtual() -> bool:
+    """Return whether the clock would jump to a timer while the write runs in its thread."""
+    return stopwatch.now is not perf_counter
 
 
 def _call_later(delay: float, callback: Callable[[], None]) -> Callable[[], object]:

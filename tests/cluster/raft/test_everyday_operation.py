@@ -235,3 +235,36 @@ async def test_first_leader_that_is_cut_off_with_a_proposal_rejoins(config):
         await (await cluster.leader()).propose(UserCommand(2))
         cluster.isolated.clear()
         await eventually(lambda: cluster.machines[first.node_id].items == [2])
+
+
+@pytest.mark.parametrize("later", ["remove_node", "add_node", "transfer_leadership"])
+async def test_call_does_not_overtake_a_removal_that_waits_for_its_check(later):
+    async with memory_cluster((A, B, C, D)) as cluster, anyio.create_task_group() as tasks:
+        leader, (removed, other, _) = await cluster.leader(), cluster.followers()
+        cluster.drops = lambda message: True
+        tasks.start_soon(leader.remove_node, removed)
+        await anyio.sleep(0.05)
+        arguments = (removed, "127.0.0.1:1") if later == "add_node" else (other,)
+        tasks.start_soon(getattr(leader, later), *arguments)
+        await anyio.sleep(0.05)
+        cluster.drops = lambda message: False
+        await anyio.sleep(10)
+        left = {"remove_node": 2, "add_node": 4, "transfer_leadership": 3}[later]
+        assert len((await cluster.leader()).get_cluster_nodes()) == left
+
+
+async def test_first_proposals_are_neither_dropped_nor_overtaken_by_a_transfer():
+    async with memory_cluster(()) as cluster:
+        cluster.drops = lambda message: isinstance(message, AppendEntriesRequest)
+        for node in (A, B, C):
+            await cluster.start(node)
+        [first] = await eventually(lambda: [raft for raft in cluster.nodes.values() if raft.is_leader()])
+        async with anyio.create_task_group() as tasks:
+            for _ in range(2):  # together more than the queue of requests holds
+                for _ in range(2_100):
+                    tasks.start_soon(first.propose, UserCommand(1))
+                await anyio.sleep(0.01)
+            tasks.start_soon(first.transfer_leadership)
+            await anyio.sleep(0.01)
+            cluster.drops = lambda message: False
+        assert len(cluster.machines[first.node_id].items) == 4_200

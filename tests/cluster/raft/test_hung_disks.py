@@ -9,6 +9,7 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
+from orbit_net.errors import ProposalDropped
 from orbit_net.raft import MemoryStorage, UserCommand
 from support.raft_in_memory import CONFIG, A, B, C, ForwardingTransport, in_no_time, memory_cluster, warnings_of
 from support.raftmembers import stand
@@ -88,3 +89,13 @@ async def test_leader_keeps_its_term(members, hung, seconds):
             cluster.disks[node].works.set()
         await spin(lambda: 1 in cluster.machines[A].items)
         assert (leader.is_leader(), leader.get_current_term()) == (True, term)
+
+
+async def test_removal_of_a_healthy_node_is_refused_while_the_disk_of_another_hangs():
+    async with stalled((A, B, C), [B]) as cluster:
+        leader = cluster.nodes[A]
+        await leader.propose(UserCommand(1))
+        with pytest.raises(ProposalDropped, match=f"no majority without {B}"):
+            await leader.remove_node(C)
+        await leader.remove_node(B)
+        await leader.propose(UserCommand(2))
