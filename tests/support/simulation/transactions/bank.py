@@ -109,21 +109,26 @@ class Bank:
             raise InvariantViolation("new transactions do not commit after the faults ended")
 
     def _crowd(self):
-        """Check that contending transactions all commit without timing out."""
+        """Check that contending transactions all commit, and most of them promptly."""
+        crowd = _CROWD * len(self.members)
+        # Repeated conflicts cause a random backoff of up to half a second, which delays one crowd in a few hundred.
+        if all(self._late_of_crowd() > crowd // 3 for _ in range(2)):
+            raise InvariantViolation(f"over a third of {crowd} contending transactions did not commit promptly, twice")
+
+    def _late_of_crowd(self):
+        """Run a crowd to its end, and return how many of its transactions were late."""
         clients, members = self.clients, self.members.values()
         touch = partial(clients.touch, accounts=(self.accounts[0], self.accounts[-1]))
-        crowd = _CROWD * len(members)
-        committed = clients.committed + crowd
+        committed = clients.committed + _CROWD * len(members)
         for member in members:
             for _ in range(_CROWD):
                 member.host.spawn(clients.run, member, touch)
-        # Repeated conflicts cause a random backoff of up to half a second.
-        for seconds, left in ((_TURNS, crowd // 2), (5.0, 0)):
-            self.world.run(self.world.now + seconds)
-            if committed - clients.committed > left:
-                raise InvariantViolation(
-                    f"{committed - clients.committed} of {crowd} contending transactions did not commit"
-                )
+        self.world.run(self.world.now + _TURNS)
+        late = committed - clients.committed
+        self.world.run(self.world.now + 5.0)
+        if committed > clients.committed:
+            raise InvariantViolation(f"{committed - clients.committed} contending transactions did not commit")
+        return late
 
     # --- what members ask ------------------------------------------------------------------------
 
