@@ -133,8 +133,6 @@ class Driver:
         waiter = PendingRequest()
 
         def append() -> None:
-            if self.defers(append, waiter):
-                return
             index = self.core.propose(command, timestamp=_now())
             self.waiters.expect(waiter, index, self.core.term)
 
@@ -147,8 +145,6 @@ class Driver:
         waiter = report.proposal()
 
         def append() -> None:
-            if self.defers(append, waiter):
-                return
             index = self.core.propose(command, timestamp=_now(), context=waiter.context)
             self.waiters.expect(waiter, index, self.core.term)
             report.appended(waiter)
@@ -156,8 +152,8 @@ class Driver:
         self._enqueue(append, waiter)
         return waiter
 
-    def defers(self, append: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
-        """Keep a command for a later turn, and return True, until a new cluster has committed its first entry.
+    def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
+        """Keep a request for a later turn, and return True, until a new cluster has committed its first entry.
 
         If the first leader is cut off before that, the others generate another cluster ID. It can adopt theirs only
         while its log has nothing else.
@@ -167,7 +163,7 @@ class Driver:
             return False
         if len(core.log.membership.voters) == 1 or not core.eligibility.possible(core.log.membership):
             return False
-        self._deferred.append((append, waiter))
+        self._deferred.append((action, waiter))
         return True
 
     def _reporting(self) -> NodeReport:
@@ -210,8 +206,6 @@ class Driver:
         waiter = PendingRequest()
 
         def transfer() -> None:
-            if self._deferred and self.defers(transfer, waiter):  # it would reject those commands
-                return
             self.core.transfer_leadership(target)
             waiter.succeed(self.core.transferee)
 
@@ -444,7 +438,10 @@ class Driver:
 
     def _run_requests(self) -> None:
         requests = self._take_requests()
+        is_new = not self.core.log.commit
         for action, waiter in requests:
+            if is_new and waiter is not None and self.defers(action, waiter):
+                continue
             try:
                 action()
             except (RaftError, ConfigurationError) as error:

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from orbit_net._cluster.raft.core.log import EntryId, commit_matching
-from orbit_net._cluster.raft.core.raft import miss_ticks, ticks_until_due
+from orbit_net._cluster.raft.core.raft import begin_round, miss_ticks, step_down, ticks_until_due
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
@@ -1060,6 +1060,31 @@ def test_follower_with_a_live_leader_votes_only_for_the_announced_transferee():
 
 
 # --- thesis §3.10: transfer ----------------------------------------------------------------------
+
+
+def test_transfer_without_a_target_picks_the_longest_log():
+    net = Net(3)
+    core = net.elect("a")
+    net.isolate("c")
+    core.propose(b"x")
+    net.settle()
+    core.transfer_leadership()
+    assert core.transferee == "b"
+    with pytest.raises(ProposalDropped, match="no other voter"):
+        Net(1).elect("a").transfer_leadership()
+
+
+def test_only_a_leader_begins_a_round_of_heartbeats():
+    net = Net(3)
+    core = net.elect("a")
+    before = core.progress["b"].acked
+    begin_round(core)
+    net.settle()
+    assert core.progress["b"].acked > before
+    step_down(core)
+    net.settle()
+    begin_round(core)
+    assert (core.role, core.has_ready) == (Role.FOLLOWER, False)
 
 
 def test_transferee_catches_up_and_becomes_leader():
