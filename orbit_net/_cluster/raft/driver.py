@@ -25,6 +25,7 @@ from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.ticker import Ticker
+from orbit_net._cluster.raft.unknown_outcome import after_sending
 from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import (
     ConfigurationError,
@@ -454,6 +455,9 @@ class Driver:
             unexpected = InternalError(f"Raft failed with {type(error).__name__}")
             unexpected.__cause__ = error
             error = unexpected
+        if isinstance(error, StorageError) and self.waiters.entries and len(self.core.log.membership.members) == 1:
+            # A single node's proposers get its own error. Their commands may be on disk, and apply after a restart.
+            error = after_sending(error)
         self._end(error)
 
     def halt(self, error: RaftError) -> None:

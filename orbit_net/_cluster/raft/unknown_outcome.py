@@ -15,7 +15,7 @@ def after_sending(failure: Exception) -> Exception:
     """Return an :class:`OutcomeUnknown` that is also of the class of ``failure``, which programs catch."""
     if isinstance(failure, OutcomeUnknown):
         return failure
-    text = f"{failure}; the Raft node has stopped, but the others may still apply the command"
+    text = f"{failure}; the Raft node has stopped, but the cluster may still apply the command"
     try:
         error = _combined(type(failure), (text,), vars(failure))
     except TypeError:  # a program's class may not allow a subclass

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.aio.thread_pool import ThreadPool
 from orbit_net._base.aio.threads import run_cleanup
+from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.state.postgres import SETTINGS
 from orbit_net._cluster.state.postgres_backends import Backends
@@ -216,7 +217,7 @@ def _take_row(work: Round, result: Result, kind: str, row: list[Any]) -> None:
     match kind:
         case "state":
             index, floor, horizon, finished, refusal = row
-            refusal = None if refusal is None else json.loads(refusal)
+            refusal = None if refusal is None else read_json(refusal)
             number = work.asked[index].number
             result.states[index] = state_of(number, floor, horizon, finished=finished, refusal=refusal)
         case "replicas":
@@ -228,8 +229,8 @@ def _take_row(work: Round, result: Result, kind: str, row: list[Any]) -> None:
         case "refused":
             result.refusals, listed = row
             if listed is not None:
-                pairs = json.loads(listed)
-                result.refused = [Failed(_decided(text).transaction_id, json.loads(why)) for text, why in pairs]
+                pairs = read_json(listed)
+                result.refused = [Failed(_decided(text).transaction_id, read_json(why)) for text, why in pairs]
 
 
 def _decided(text: str) -> Decided:
