@@ -457,7 +457,8 @@ class Driver:
             error = unexpected
         if isinstance(error, StorageError) and self.waiters.entries and len(self.core.log.membership.members) == 1:
             # A single node's proposers get its own error. Their commands may be on disk, and apply after a restart.
-            error = after_sending(error)
+            cause, error = error.__cause__, after_sending(error)
+            error.__cause__ = cause
         self._end(error)
 
     def halt(self, error: RaftError) -> None:
