@@ -152,7 +152,7 @@ async def test_memory_connections_and_threads_stay_flat_at_ten_times_the_transac
 
     async with nodes(bank.connector(driver), change_and_report, connections=3) as [node]:
         first, second = await memory_after(each), await memory_after(10 * each)
-    sawtooth = 3_000 if anyio_backend == "trio" else 0  # it discards cancelled deadlines in batches
+    sawtooth = 3_000  # both loops discard cancelled deadlines in batches
     assert (second - first - sawtooth) / (10 * each * callers) < 0.5, "memory blocks for each transaction"
     assert sum((await bank.balances()).values()) == 200 + 11 * each * callers
     await until(lambda: not own_threads())
