@@ -120,9 +120,10 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
         with closing(sqlite3.connect(":memory:")) as other:
             follower = await cluster.start(B, [], state_machine=kind(other))
             await raft.add_node(B, "b:1", learner=True)
-            while follower.status().applied <= written:
-                assert cluster.machines[B].total == max(0, follower.status().applied - 1)
-                await checkpoint()
+            with anyio.fail_after(HANG):
+                while follower.status().applied <= written:
+                    assert cluster.machines[B].total == max(0, follower.status().applied - 1)
+                    await checkpoint()
             assert cluster.machines[B].total == written
             await cluster.stop(B)
 
