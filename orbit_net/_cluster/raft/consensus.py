@@ -509,7 +509,7 @@ class RaftConsensus(Openable):
         """
         driver = self._running()
         self._require_messages("transfer leadership")
-        await self._wait_for_removals(set(self._removals), timeout)
+        await self._wait_for_removals(timeout)
         waiter = driver.transfer_leadership(None if target is None else str(target))
         _, successor = await self._settle(driver, self.config.limit(timeout), waiter)
         term = driver.core.term
@@ -549,7 +549,7 @@ class RaftConsensus(Openable):
                 raise ProposalDropped(f"cannot add {node_id} to the Raft cluster: it is already a voter")
             return now.with_learner(name, address)
 
-        await self._wait_for_removals(set(self._removals), timeout)
+        await self._wait_for_removals(timeout)
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
         if self._checks_members:
             warn_of_unshared_addresses(driver.core, name, transport_of(self))
@@ -584,7 +584,7 @@ class RaftConsensus(Openable):
         assert self._router is not None
         self._router.check_address(address)
         name = str(node_id)
-        await self._wait_for_removals(set(self._removals), timeout)
+        await self._wait_for_removals(timeout)
         return await self._change(driver, lambda now: now.moved(name, address), NodeJoin(node_id, address), timeout)
 
     @checkpoint_failures
@@ -608,10 +608,9 @@ class RaftConsensus(Openable):
             self._removals.discard(check)
             return now.without(name)
 
-        earlier = set(self._removals)
         self._removals.add(check)
         try:
-            await self._wait_for_removals(earlier, timeout)
+            await self._wait_for_removals(timeout, own=check)
             driver.in_next_turn(partial(begin_round, driver.core))
             try:
                 await self._until(lambda: check.objection() is None, timeout)
@@ -622,9 +621,9 @@ class RaftConsensus(Openable):
         finally:
             self._removals.discard(check)
 
-    async def _wait_for_removals(self, earlier: set[RemovalCheck], timeout: Timeout) -> None:
+    async def _wait_for_removals(self, timeout: Timeout, *, own: RemovalCheck | None = None) -> None:
         """Keep a call from overtaking the removals that wait for their check."""
-        if earlier:
+        if earlier := self._removals - {own}:
             with suppress(OutcomeUnknown):  # those are about to be refused
                 await self._until(lambda: earlier.isdisjoint(self._removals), timeout)
 

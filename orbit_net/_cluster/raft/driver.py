@@ -25,7 +25,7 @@ from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.ticker import Ticker
-from orbit_net._cluster.raft.unknown_outcome import after_sending
+from orbit_net._cluster.raft.unknown_outcome import of_single_node
 from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import (
     ConfigurationError,
@@ -456,9 +456,7 @@ class Driver:
             unexpected.__cause__ = error
             error = unexpected
         if isinstance(error, StorageError) and self.waiters.entries and len(self.core.log.membership.members) == 1:
-            # A single node's proposers get its own error. Their commands may be on disk, and apply after a restart.
-            cause, error = error.__cause__, after_sending(error)
-            error.__cause__ = cause
+            error = of_single_node(error)
         self._end(error)
 
     def halt(self, error: RaftError) -> None:

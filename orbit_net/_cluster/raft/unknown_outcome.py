@@ -26,6 +26,16 @@ def after_sending(failure: Exception) -> Exception:
     return error
 
 
+def of_single_node(failure: Exception) -> Exception:
+    """Return the one error that both a single node and its proposers raise, with the cause of ``failure``.
+
+    The commands that it was writing may be on disk, and are then applied after a restart.
+    """
+    error = after_sending(failure)
+    error.__cause__ = failure.__cause__
+    return error
+
+
 def _combined(kind: Any, args: tuple[object, ...], attributes: dict[str, Any]) -> Exception:
     combination = _combination(kind)
     error = combination.__new__(combination)  # the constructor of a program's class may take anything
