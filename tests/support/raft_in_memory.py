@@ -7,7 +7,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net import orbit_rs
-from orbit_net._cluster.raft.consensus import receive_forwarded
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import NetworkError
 from orbit_net.model import NodeId
 from orbit_net.raft import (
@@ -112,7 +112,7 @@ class ForwardingTransport(MessageTransport):
                 forwarder.receive(response)
 
         if self.cluster.connects(self.node, target):
-            receive_forwarded(self.cluster.nodes[target], request, reply)
+            internals_of(self.cluster.nodes[target]).receive_forwarded(request, reply)
 
 
 class CallTransport:

@@ -25,7 +25,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.raft.consensus import last_applied, last_leader, learn_commit
+from orbit_net._cluster.raft.core.log import EntryId
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.server import current_call
 from orbit_net.status import Status
 
@@ -57,7 +58,7 @@ class CommitNotices:
         return True
 
     def _notice(self) -> str | None:
-        entry = last_applied(self._consensus)
+        entry = internals_of(self._consensus).last_applied()
         return None if entry is None else f"{self._cluster_id()}:{entry.term}:{entry.index}"
 
     async def receive(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
@@ -76,11 +77,11 @@ class CommitNotices:
             return
         # A node of another cluster may have taken over the leader's address.
         if cluster_id == self._cluster_id():
-            learn_commit(self._consensus, index, term)
+            internals_of(self._consensus).started().learn_commit(EntryId(index, term))
 
     def _is_from_leader(self, call: OutgoingCall) -> bool:
         """Authenticate the server as Raft's own connections do: a false notice could commit an uncommitted entry."""
-        security, leader = self._consensus.recognition.security, last_leader(self._consensus)
+        security, leader = self._consensus.recognition.security, internals_of(self._consensus).last_leader()
         if leader is None or call.peer is None:
             return False
         return security is None or security.accepts(call.peer, leader)

@@ -14,13 +14,8 @@ from orbit_net._cluster.keyspace.commit_notice import COMMIT
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
 from orbit_net._cluster.keyspace.member_list import number_of
-from orbit_net._cluster.raft.consensus import (
-    announce_commit,
-    last_leader,
-    propose_as_leader,
-    read_as_leader,
-    wait_until,
-)
+from orbit_net._cluster.raft.consensus import propose_as_leader, read_as_leader
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.client import CallOptions
 from orbit_net.errors import (
     ConfigurationError,
@@ -163,7 +158,7 @@ class LeaderRoute(Openable):
 
     async def _wait(self, condition: Callable[[], bool], timeout: Timeout = None) -> None:
         if not condition():
-            await wait_until(self._consensus, condition, timeout)
+            await internals_of(self._consensus).wait_until(condition, timeout)
 
     async def _lead_and_apply(
         self, here: Callable[[], Awaitable[Answer]], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
@@ -172,7 +167,7 @@ class LeaderRoute(Openable):
         answer = await self._route(here, there, None)
         # The member that has forwarded the request waits for the commit index.
         if _is_forwarded() and not self._notices.attach():
-            announce_commit(self._consensus)
+            internals_of(self._consensus).started().announce_commit()
         revision = _header(answer).revision
         await self._wait(lambda: self._keyspace.revision >= revision)
         return answer
@@ -213,8 +208,9 @@ class LeaderRoute(Openable):
     async def _forward(self, there: Callable[[Channel, CallOptions], Awaitable[Answer]], deadline: float) -> Answer:
         if _is_forwarded():
             raise NotLeader
+        known = internals_of(self._consensus).last_leader()
         try:
-            leader = last_leader(self._consensus) or await self._consensus.wait_leader(deadline - anyio.current_time())
+            leader = known or await self._consensus.wait_leader(deadline - anyio.current_time())
         except OutcomeUnknown as error:
             raise GRPCError(*NO_LEADER) from error
         if leader == self._consensus.node_id:
@@ -265,7 +261,7 @@ class LeaderRoute(Openable):
         self, request: Callable[[Channel, CallOptions], Awaitable[Answer]], timeout: float
     ) -> Answer:
         """Send a request of this node to the leader, with the errors that its client would get from this member."""
-        leader = last_leader(self._consensus)
+        leader = internals_of(self._consensus).last_leader()
         if leader is None or leader == self._consensus.node_id or not self._is_open:
             raise NotLeader
         try:

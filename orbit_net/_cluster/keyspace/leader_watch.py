@@ -10,7 +10,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.keyspace.core.errors import NO_LEADER, STOPPED
-from orbit_net._cluster.raft.consensus import last_leader, leader_listeners
+from orbit_net._cluster.raft.internals import internals_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,12 +32,12 @@ class LeaderWatch:
 
     def start(self) -> None:
         """Start following the leader."""
-        leader_listeners(self._consensus).append(self._notify)
+        internals_of(self._consensus).leader_listeners.append(self._notify)
 
     def stop(self) -> None:
         """Stop following the leader. Idempotent."""
         with suppress(ValueError):
-            leader_listeners(self._consensus).remove(self._notify)
+            internals_of(self._consensus).leader_listeners.remove(self._notify)
 
     def _notify(self) -> None:
         self._update()
@@ -47,10 +47,10 @@ class LeaderWatch:
         """Wait until there has been no leader for three election timeouts, then raise etcd's "no leader" error."""
         timeout = _TIMEOUTS * self._consensus.config.election_timeout[1]
         while True:
-            while last_leader(self._consensus) is not None:
+            while internals_of(self._consensus).last_leader() is not None:
                 await self._changed.wait()
             with anyio.move_on_after(timeout):
-                while last_leader(self._consensus) is None:
+                while internals_of(self._consensus).last_leader() is None:
                     await self._changed.wait()
                 continue
             raise GRPCError(*NO_LEADER)

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED
-from orbit_net._cluster.raft.consensus import transport_of
 from orbit_net._cluster.raft.grpc_transport import address_tables
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import Member, ResponseHeader
@@ -84,7 +84,7 @@ class MemberList:
         configured = self.addresses.get(node)
         if not configured:
             return dict(self._consensus.status().membership.addresses).get(name)
-        first, current = address_tables(transport_of(self._consensus))
+        first, current = address_tables(internals_of(self._consensus).transport)
         if name in first and first[name] != current[name] and self._url(first[name]) == self._url(configured):
             return current[name]
         return configured
@@ -96,7 +96,7 @@ class MemberList:
 
     def find_former(self, number: int) -> NodeId | None:
         """Return the node with a member ID among all for which this node has had an address, or None."""
-        names, _ = address_tables(transport_of(self._consensus))
+        names, _ = address_tables(internals_of(self._consensus).transport)
         nodes = [*self.addresses, *map(NodeId.parse, names)]
         return next((node for node in nodes if number_of(node) == number), None)
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, cast
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -30,7 +30,7 @@ from orbit_net._cluster.raft.applier import restore_at_start
 from orbit_net._cluster.raft.basic_messages import completed_request
 from orbit_net._cluster.raft.call_sender import CallSender, has_only_calls
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
-from orbit_net._cluster.raft.core.log import EntryId, RaftLog
+from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
@@ -39,11 +39,12 @@ from orbit_net._cluster.raft.core.messages import (
     Snapshot,
     VoteRequest,
 )
-from orbit_net._cluster.raft.core.raft import RaftCore, begin_round
+from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
 from orbit_net._cluster.raft.forwarding.forwarder import Forwarder
 from orbit_net._cluster.raft.forwarding.intake import ForwardIntake
+from orbit_net._cluster.raft.internals import ConsensusInternals, find_internals
 from orbit_net._cluster.raft.member_check import MemberCheck
 from orbit_net._cluster.raft.notifications import StateChangePublisher
 from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
@@ -70,8 +71,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.feature_settings import CoreConfig
     from orbit_net._cluster.raft.commands import RaftCommand
     from orbit_net._cluster.raft.core.messages import CoreStatus, Message
-    from orbit_net._cluster.raft.forwarding.intake import Reply
-    from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._cluster.raft.storage.memory import Storage
     from orbit_net._cluster.raft.transport import MessageTransport, RaftTransport, UnaryTransport
@@ -208,7 +207,6 @@ class RaftConsensus(Openable):
         self.recognition = PeerAuthenticator(node_id, security)
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._has_only_calls = False
-        self._checks_members = True
         self._member_check: MemberCheck | None = None
         self._state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self._random = random or Random()
@@ -217,12 +215,20 @@ class RaftConsensus(Openable):
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self._driver: Driver | None = None
         self._router: MessageRouter | None = None
-        self._forward_intake: ForwardIntake | None = None
         self._forwarder: Forwarder | None = None
         self._removals: set[RemovalCheck] = set()
         self._tasks = TaskOwner("a RaftConsensus")
         self._conditions = Conditions()
         self._stopped = anyio.Event()
+        self._orbit_internals = ConsensusInternals(
+            self,
+            self._state_machine,
+            stopped=self._stopped,
+            leader_listeners=self._notifications.listeners,
+            started=self._started,
+            running=self._running,
+            wait_until=self._until,
+        )
 
     # --- lifecycle -------------------------------------------------------------------------------
 
@@ -280,10 +286,13 @@ class RaftConsensus(Openable):
         storage = adapted(self.storage)
         core = await self._recover(storage, config)
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
+        internals = self._orbit_internals
         self._driver = Driver(core, storage, self._state_machine, self.config, send=router.send, changed=self._on_turn)
+        internals.driver, internals.transport = self._driver, sender
         if self.config.forward:
-            self._forward_intake = ForwardIntake(self._driver)
-            self._forwarder = Forwarder(self._driver, self._forward_intake, transport, self.config)
+            internals.forward_intake = ForwardIntake(self._driver)
+            self._forwarder = Forwarder(self._driver, internals.forward_intake, transport, self.config)
+            internals.forwards = True
         self.recognition.begin(self._driver, router.reaches)
         if self._has_only_calls:
             core.cluster_id.may_generate = False
@@ -291,7 +300,7 @@ class RaftConsensus(Openable):
         if self.storage is self._default_storage:
             self._driver.before_first_command(self._warn_of_default_storage)
         listed = self._first.voters
-        if self._checks_members and listed and listed != core.log.membership.voters:
+        if internals.checks_members and listed and listed != core.log.membership.voters:
             self._member_check = MemberCheck(listed, core, transport, self._tasks)
         # Start the transport first: the driver's first iteration may already send messages.
         with outside_call():  # a handler may start the node, which then applies the commands of all callers
@@ -473,7 +482,9 @@ class RaftConsensus(Openable):
         driver = self._running()
 
         def is_settled() -> bool:
-            return self.get_leader() is not None and not (driver.is_new_leader and position(self).can_commit)
+            if self.get_leader() is None:
+                return False
+            return not (driver.is_new_leader and self._orbit_internals.position().can_commit)
 
         try:
             await self._until(is_settled, timeout)
@@ -551,8 +562,8 @@ class RaftConsensus(Openable):
 
         await self._wait_for_removals(timeout)
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
-        if self._checks_members:
-            warn_of_unshared_addresses(driver.core, name, transport_of(self))
+        if self._orbit_internals.checks_members:
+            warn_of_unshared_addresses(driver.core, name, self._orbit_internals.transport)
         if learner:
             return index
         # A voter with an empty log raises the quorum but cannot help to reach it: with one of three nodes down, a
@@ -611,7 +622,7 @@ class RaftConsensus(Openable):
         self._removals.add(check)
         try:
             await self._wait_for_removals(timeout, own=check)
-            driver.in_next_turn(partial(begin_round, driver.core))
+            driver.in_next_turn(driver.core_internals.begin_round)
             try:
                 await self._until(lambda: check.objection() is None, timeout)
             except OutcomeUnknown:
@@ -635,9 +646,9 @@ class RaftConsensus(Openable):
         timeout: Timeout,
     ) -> int:
         def target(now: Membership) -> Membership:
-            if not self._checks_members:  # an OrbitNode, which finds the founders in [peers]
+            if not self._orbit_internals.checks_members:  # an OrbitNode, which finds the founders in [peers]
                 return change(now)
-            return with_hints(change(now), now, transport_of(self))
+            return with_hints(change(now), now, self._orbit_internals.transport)
 
         self._require_messages("change the members")
         # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
@@ -700,8 +711,8 @@ class RaftConsensus(Openable):
             return
         assert self._router is not None
         self._notifications.look(driver, self._router)
-        if self._forward_intake is not None:
-            self._forward_intake.after_turn()
+        if self._orbit_internals.forward_intake is not None:
+            self._orbit_internals.forward_intake.after_turn()
         if self._forwarder is not None:
             self._forwarder.poll()
         if self._member_check is not None and not driver.stopped and self._member_check.run_if_due():
@@ -740,92 +751,6 @@ class RaftConsensus(Openable):
         return f"<RaftConsensus {self.node_id}: {what}>"
 
 
-# --- for the key space and the node; not public --------------------------------------------------
-
-
-class Position(NamedTuple):
-    """A node's own progress in Raft.
-
-    Attributes:
-        applied: The last index that is durable here and that the state machine has applied.
-        has_leader: Whether a leader is known.
-        is_admitted: False while the node started with an empty log and does not count towards a quorum yet.
-        is_learner: Whether it is a member without a vote.
-        can_commit: False if the leader, or too many members for a majority, persist no log.
-    """
-
-    applied: int = 0
-    has_leader: bool = False
-    is_admitted: bool = False
-    is_learner: bool = False
-    can_commit: bool = True
-
-
-def position(consensus: RaftConsensus) -> Position:
-    """Return a node's own progress, also before it has started."""
-    driver = consensus._driver  # noqa: SLF001
-    if driver is None:
-        return Position()
-    core = driver.core
-    return Position(
-        applied=min(driver.applied, core.log.stable),
-        has_leader=last_leader(consensus) is not None,
-        is_admitted=not core.newcomer,
-        is_learner=core.id in core.log.membership.learners,
-        can_commit=core.eligibility.possible(core.log.membership) and core.leader not in core.eligibility.logless,
-    )
-
-
-def last_leader(consensus: RaftConsensus) -> NodeId | None:
-    """Return the current leader, or on a learner or a removed node the last one of its term.
-
-    A removed node gets no heartbeats, but it still forwards the requests with which it hands over its work.
-    """
-    driver = consensus._driver  # noqa: SLF001
-    if driver is None or driver.stopped or driver.core.leader is not None:
-        return consensus.get_leader()
-    term, name = driver.core._silent_leader  # noqa: SLF001 - the attributes of RaftCore are public
-    return NodeId.parse(name) if name is not None and term == driver.core.term else None
-
-
-def leader_listeners(consensus: RaftConsensus) -> list[Callable[[], None]]:
-    """Return the list of functions that are called when the leader may have changed. They must not block or raise."""
-    return consensus._notifications.listeners  # noqa: SLF001
-
-
-def skip_member_check(consensus: RaftConsensus) -> None:
-    """Do not compare ``cluster_nodes`` with the stored members. Call this before the node starts."""
-    consensus._checks_members = False  # noqa: SLF001
-
-
-def state_machine_of(consensus: object) -> AnyStateMachine | None:
-    """Return a node's state machine, or None if ``consensus`` is a stand-in for a node."""
-    return getattr(consensus, "_state_machine", None)
-
-
-async def wait_failed(consensus: RaftConsensus) -> None:
-    """Raise the error that stops a node, which need not have started yet. Return if it is closed instead."""
-    await consensus._stopped.wait()  # noqa: SLF001
-    if consensus._driver is not None:  # noqa: SLF001
-        await consensus.wait_stopped()
-
-
-def transport_of(consensus: RaftConsensus) -> MessageTransport | None:
-    """Return a node's transport, or None before it has started."""
-    router = consensus._router  # noqa: SLF001
-    return None if router is None else router._transport  # noqa: SLF001
-
-
-def check_running(consensus: RaftConsensus) -> None:
-    """Raise :class:`ConfigurationError` before the node has started, and :class:`RaftError` after it has stopped."""
-    consensus._started().check_running()  # noqa: SLF001
-
-
-async def wait_until(consensus: RaftConsensus, condition: Callable[[], bool], timeout: Timeout = None) -> None:
-    """Wait for a condition that is checked after each driver iteration. Raises like ``wait_leader``."""
-    await consensus._until(condition, timeout)  # noqa: SLF001
-
-
 async def propose_as_leader(consensus: RaftConsensus, command: RaftCommand) -> Applied:
     """Propose a command that must never be forwarded. Raises :class:`NotLeader` on a follower."""
     if not _forwards(consensus):
@@ -842,39 +767,5 @@ async def read_as_leader(consensus: RaftConsensus) -> None:
 
 
 def _forwards(consensus: object) -> bool:
-    return getattr(consensus, "_forwarder", None) is not None
-
-
-def receive_forwarded(consensus: RaftConsensus, request: ForwardRequest, reply: Reply) -> None:
-    """Queue a forwarded request from an authenticated node."""
-    intake = consensus._forward_intake  # noqa: SLF001
-    if intake is None:  # created on first use, because it runs after every turn
-        intake = consensus._forward_intake = ForwardIntake(consensus._started())  # noqa: SLF001
-    intake.receive(request, reply)
-
-
-async def take_snapshot(consensus: RaftConsensus) -> tuple[int, Iterable[bytes]]:
-    """Return the applied index and the state at that index. Raises like ``wait_leader``, or as the state machine."""
-    driver = consensus._running()  # noqa: SLF001
-    while not driver.can_snapshot():
-        await wait_until(consensus, driver.can_snapshot)
-    reader = driver.read_snapshot()
-    await reader.read_ahead()
-    return reader.index, reader
-
-
-def announce_commit(consensus: RaftConsensus) -> None:
-    """Have the leader send its commit index now, and not within two ticks."""
-    consensus._started().announce_commit()  # noqa: SLF001
-
-
-def last_applied(consensus: RaftConsensus) -> EntryId | None:
-    """Return the last entry that a node has applied, and that is therefore committed; None if it is compacted."""
-    driver = consensus._started()  # noqa: SLF001
-    term = driver.core.log.term(driver.applied)
-    return None if term is None else EntryId(driver.applied, term)
-
-
-def learn_commit(consensus: RaftConsensus, index: int, term: int) -> None:
-    """Report to a follower that the entry with this index and term is committed. It must be true."""
-    consensus._started().learn_commit(EntryId(index, term))  # noqa: SLF001
+    internals = find_internals(consensus)
+    return internals is not None and internals.forwards

@@ -16,9 +16,9 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.compactor import Compactor
+from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
-from orbit_net._cluster.raft.core.raft import miss_ticks, step_down, ticks_until_due
 from orbit_net._cluster.raft.disk_watch import DiskWatch
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
@@ -77,6 +77,7 @@ class Driver:
         changed: Callable[[], None],
     ) -> None:
         self.core = core
+        self.core_internals = internals_of(core)
         self.failure: Exception | None = None
         self.stopped = False
         self.turns = 0
@@ -368,7 +369,7 @@ class Driver:
             if elapsed:
                 for _ in range(elapsed.passed):
                     self.core.tick(self.core.now)
-                miss_ticks(self.core, elapsed.missed)
+                self.core_internals.miss_ticks(elapsed.missed)
             self._writer.finish()
             # Messages before the tick: a heartbeat that has already arrived must prevent the election.
             messages, self._messages = self._messages, deque()
@@ -388,7 +389,7 @@ class Driver:
                 self._has_applied = False
                 self._compactor.look()
             if elapsed or not self._ticker.is_next_planned:  # under load, this plans once per tick
-                self._ticker.plan(1 if self._has_applied else ticks_until_due(self.core))
+                self._ticker.plan(1 if self._has_applied else self.core_internals.ticks_until_due())
             self._changed()
             if self.core.rejected_messages.count != self._refused:
                 self._log_rejections()
@@ -407,7 +408,7 @@ class Driver:
                 self._storage,
             )
             self._writer.watch.mark_reported()
-            step_down(self.core)
+            self.core_internals.step_down()
 
     def _apply(self) -> None:
         self._has_applied = True

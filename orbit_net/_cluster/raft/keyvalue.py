@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.raft.commands import UserCommand
-from orbit_net._cluster.raft.consensus import state_machine_of
 from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
+from orbit_net._cluster.raft.internals import find_internals
 from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net.errors import ConfigurationError
 
@@ -150,7 +150,8 @@ class ReplicatedKeyValue:
     def __init__(self, consensus: RaftConsensus, store: KeyValueStore) -> None:
         self._consensus = consensus
         self._store = store
-        machine = state_machine_of(consensus)
+        internals = find_internals(consensus)
+        machine = None if internals is None else internals.state_machine
         self._lacks_machine = isinstance(machine, NoStateMachine)
         # Only a write shows whether another state machine wraps the store.
         self._is_unproven = machine is not None and machine is not store

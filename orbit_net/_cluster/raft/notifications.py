@@ -200,9 +200,9 @@ class StateChangePublisher:
 
     def look(self, driver: Driver, router: MessageRouter) -> None:
         """Publish any change made by the last driver turn."""
-        core = driver.core
-        with_log = core._bootstrap.with_log  # noqa: SLF001 - the attributes of RaftCore are public
-        if with_log and not self._joining and not core.log.last_index and core._timer.is_long_outage:  # noqa: SLF001
+        core, internals = driver.core, driver.core_internals
+        with_log = internals.bootstrap.with_log
+        if with_log and not self._joining and not core.log.last_index and internals.timer.is_long_outage:
             self._joining = True
             text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
             _log.warning(text, self._node, min(with_log))
@@ -220,7 +220,7 @@ class StateChangePublisher:
             router.update_addresses(membership.addresses)
             router.use_hints(hints_of(membership))
             is_voter = core.id in core.log.voters
-            is_transfer = core._transfer.explains(core.term, core.vote)  # noqa: SLF001
+            is_transfer = internals.transfer.explains(core.term, core.vote)
             now = anyio.current_time()
             self._leaders.update(core.role, core.term, leader, now, is_voter=is_voter, is_transfer=is_transfer)
         self._notify_handlers(driver)

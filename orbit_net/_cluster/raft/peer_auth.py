@@ -114,7 +114,7 @@ class PeerAuthenticator:
         core = self._driver.core
         if self.security is None or name == core.leader or name in self.members:
             return True
-        return not (core.role is Role.LEADER or (core.leader is not None and core._timer.recent))  # noqa: SLF001
+        return not (core.role is Role.LEADER or (core.leader is not None and self._driver.core_internals.timer.recent))
 
     def relation(self, name: str, number: int) -> Relation:
         """Classify a peer by its name and the cluster ID that it presents (0 for none)."""

@@ -14,7 +14,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.model.frozen import replacer
-from orbit_net._cluster.raft.consensus import RaftConsensus, receive_forwarded, wait_failed
+from orbit_net._cluster.raft.consensus import RaftConsensus
 from orbit_net._cluster.raft.convert import (
     append_from_proto,
     append_response_to_proto,
@@ -31,6 +31,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net._cluster.raft.routing import ReplyQueue
 from orbit_net._rpc.server.call import end_last
 from orbit_net._rpc.server.own_server import require_own_server
@@ -175,7 +176,7 @@ class RaftService(RaftConsensusBase):
     ) -> None:
         request = forward_from_proto(proto, self._node)
         self._recognition.check(stream, request)
-        receive_forwarded(self._consensus, request, replies.put)
+        internals_of(self._consensus).receive_forwarded(request, replies.put)
         if stream.message_size > _LARGE:
             await checkpoint()
 
@@ -258,6 +259,6 @@ async def start_raft_server(
         [RaftService(consensus), *services], settings=settings, tls=tls_of(security, tls), interceptors=interceptors
     )
     node: object = consensus  # a test may pass a stand-in
-    background = [partial(wait_failed, node)] if isinstance(node, RaftConsensus) else []
+    background = [internals_of(node).wait_failed] if isinstance(node, RaftConsensus) else []
     async with server:
         await server.serve(address, background=background, task_status=task_status)

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_net._cluster.node.features.raft_probe import CatchUp, LeaderLog
 from orbit_net._cluster.node.peer_probe import get_progress
-from orbit_net._cluster.raft.consensus import Position
+from orbit_net._cluster.raft.internals import Position
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.health import ServingStatus

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
+from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import EntryId, commit_matching
-from orbit_net._cluster.raft.core.raft import begin_round, miss_ticks, step_down, ticks_until_due
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
@@ -1078,12 +1078,12 @@ def test_only_a_leader_begins_a_round_of_heartbeats():
     net = Net(3)
     core = net.elect("a")
     before = core.progress["b"].acked
-    begin_round(core)
+    internals_of(core).begin_round()
     net.settle()
     assert core.progress["b"].acked > before
-    step_down(core)
+    internals_of(core).step_down()
     net.settle()
-    begin_round(core)
+    internals_of(core).begin_round()
     assert (core.role, core.has_ready) == (Role.FOLLOWER, False)
 
 
@@ -1489,7 +1489,7 @@ def test_missed_ticks_bring_a_heartbeat_but_no_election():
     net.elect()
     net.log.clear()
     for name in "abc":
-        miss_ticks(net[name], 1_000)
+        internals_of(net[name]).miss_ticks(1_000)
     net.tick()
     assert len(net.sent(AppendEntriesRequest)) == 2
     assert not net.sent(VoteRequest)
@@ -1526,7 +1526,7 @@ def test_ticks_before_the_due_one_have_no_effect(seed):
             net.settle()
         for node in net.nodes.values():
             before = node.core.status()
-            for _ in range(ticks_until_due(node.core) - 1):
+            for _ in range(internals_of(node.core).ticks_until_due() - 1):
                 node.core.tick()
                 skipped += 1
                 assert (node.core.has_ready, node.core.status()) == (False, before)

@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.raft import snapshot_intake
-from orbit_net._cluster.raft.consensus import position
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net._cluster.raft.snapshot_intake import ReceivedState
 from orbit_net._cluster.raft.storage.encoding import encode_membership
 from orbit_net.client import Channel
@@ -151,7 +151,7 @@ async def test_snapshot_from_the_leader_of_the_current_term_is_installed_with_al
         chunks = [head(9), SnapshotChunkProto(data=b'{"x":'), SnapshotChunkProto(data=b" 1}")]
         response = await stub.install_snapshot(chunks, timeout=HANG)
         assert (response.success, response.match_index) == (True, 99)
-        await until(lambda: position(consensus).applied == 99)
+        await until(lambda: internals_of(consensus).position().applied == 99)
         assert store.values == {"x": 1}
 
 

@@ -10,7 +10,7 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
-from orbit_net._cluster.raft.consensus import take_snapshot
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import OutcomeUnknown, StateMachineFailed, StorageError
 from orbit_net.raft import DurableStorage, MemoryStorage, RaftConfig, UserCommand
 from support.raft_in_memory import A, B, Ledger, memory_cluster
@@ -107,7 +107,7 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
         await write_until(raft, lambda: storage.snapshot.index)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(write_until, raft, lambda: backup)
-            index, pieces = await take_snapshot(raft)
+            index, pieces = await internals_of(raft).take_snapshot()
             await raft.propose(UserCommand(1))
             backup += pieces
         assert int(b"".join(backup)) == index - 1  # the first entry is no command
@@ -143,7 +143,7 @@ async def test_long_generator_lets_commands_continue_and_is_stored(limit, db, tm
         storage = DurableStorage(tmp_path)
         raft = await lead(cluster, Long(db), storage=storage)
         await write_until(raft, lambda: storage.snapshot.index)
-        index, pieces = await take_snapshot(raft)
+        index, pieces = await internals_of(raft).take_snapshot()
         written = (await raft.propose(UserCommand(1))).index - 1
         assert int(b"".join(pieces)) == index - 1
         await cluster.stop(A)

@@ -100,7 +100,7 @@ async def timeline(seed):
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_resting_nodes_send_the_same_messages_at_the_same_times_as_ticking_ones(seed, monkeypatch):
     resting = await timeline(seed)
-    monkeypatch.setattr("orbit_net._cluster.raft.driver.ticks_until_due", lambda core: 1)
+    monkeypatch.setattr("orbit_net._cluster.raft.core.raft.RaftCore._ticks_until_due", lambda core: 1)
     assert resting == await timeline(seed)
     assert len(resting) > 100
 

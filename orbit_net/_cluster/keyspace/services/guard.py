@@ -13,7 +13,7 @@ from orbit_net._cluster.auth.member_gate import check_authorized, is_local, is_m
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
 from orbit_net._cluster.keyspace.core.key_range import overlaps
 from orbit_net._cluster.keyspace.forwarding import SENT_ON
-from orbit_net._cluster.raft.consensus import check_running
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.security import MemberGate
@@ -128,7 +128,7 @@ class Guard:
 
     def _check_running(self) -> None:
         try:
-            check_running(self._consensus)
+            internals_of(self._consensus).started().check_running()
         except ConfigurationError as error:
             raise GRPCError(*NOT_STARTED) from error
         except RaftError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from functools import partial
 from math import inf
 from pathlib import Path
 from time import monotonic
@@ -22,14 +21,8 @@ from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
-from orbit_net._cluster.raft.consensus import (
-    last_leader,
-    leader_listeners,
-    position,
-    read_as_leader,
-    skip_member_check,
-    take_snapshot,
-)
+from orbit_net._cluster.raft.consensus import read_as_leader
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId, NodeStatus
@@ -93,14 +86,15 @@ class RaftFeature(Feature):
             storage=storage,
             security=config.security,
         )
-        skip_member_check(raft)  # [peers] may list a node before it is added
-        leader_listeners(raft).append(readiness.recheck.set)
+        internals = internals_of(raft)
+        internals.checks_members = False  # [peers] may list a node before it is added
+        internals.leader_listeners.append(readiness.recheck.set)
         self._keyspace = self._new_keyspace(keys, operators) if self.machine is keys else None
         self.services = [RaftService(raft), *(() if self._keyspace is None else self._keyspace.services)]
         self.drain_steps = [("leadership", config.drain.leadership, self._hand_over_leadership)]
         members.agreed, members.added = lambda: raft.recognition.members, self._addresses
         self._probe = RaftProbe(parts, raft)
-        self._catch_up = CatchUp(partial(position, raft), self._probe.leader_log)
+        self._catch_up = CatchUp(internals.position, self._probe.leader_log)
         self._led_at = -inf
         self._removed: str | None = None
         """The reason to report while the node is not a member."""
@@ -202,7 +196,7 @@ class RaftFeature(Feature):
         is_unlisted = bool(members) and str(own) not in members
         if not is_unlisted:
             self._is_listed_by_leader = False
-            if last_leader(self.raft) is not None:
+            if internals_of(self.raft).last_leader() is not None:
                 return True if members else None
         # The node's own log may be outdated. A new member replays the memberships from before it was added, and a node
         # that was removed while it was down never receives the entry that removes it.
@@ -229,7 +223,7 @@ class RaftFeature(Feature):
         if self._removed is not None:
             return self._removed
         now = monotonic()
-        if last_leader(self.raft) is not None:
+        if internals_of(self.raft).last_leader() is not None:
             self._led_at = now
         if now - self._led_at > _ELECTIONS * self._parts.config.raft.election_timeout[1]:
             self._catch_up.reset()  # the others may be committing without this node
@@ -238,7 +232,7 @@ class RaftFeature(Feature):
 
     def not_redundant(self) -> str | None:
         """Return a reason if the node is a learner."""
-        return _LEARNER if position(self.raft).is_learner else None
+        return _LEARNER if internals_of(self.raft).position().is_learner else None
 
     @property
     def is_outside_cluster(self) -> bool:
@@ -288,7 +282,7 @@ class RaftFeature(Feature):
         except RaftError:
             return None
         term = raft.get_current_term()
-        index, pieces = await take_snapshot(raft)
+        index, pieces = await internals_of(raft).take_snapshot()
         return SnapshotHead(index=index, term=term, keyspace=self._keyspace is not None), pieces
 
     # --- shutdown --------------------------------------------------------------------------------

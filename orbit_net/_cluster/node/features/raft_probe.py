@@ -10,8 +10,8 @@ from grpclib.const import Status
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.node.peer_probe import get_progress, peer_channels
-from orbit_net._cluster.raft.consensus import last_leader
 from orbit_net._cluster.raft.core.quorum import majority_active
+from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import GetReportResponse, NodePhase
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.parts import NodeParts
-    from orbit_net._cluster.raft.consensus import Position
+    from orbit_net._cluster.raft.internals import Position
     from orbit_net.raft import RaftConsensus
 
 
@@ -144,7 +144,7 @@ class RaftProbe:
 
         If the leader rejects the request, this node's own indexes stand in, so that it can still become ready.
         """
-        leader = last_leader(self._raft)
+        leader = internals_of(self._raft).last_leader()
         if leader is None:
             return None
         if leader != self._raft.node_id:

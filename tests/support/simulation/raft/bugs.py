@@ -300,7 +300,9 @@ BUGS = {
     "the tail of a failed sync is not written again": Bug(
         record_log, "recover", "if synced < size:", "if False:", FAILED_SYNCS
     ),
-    "a leader whose disk hangs does not step down": Bug(Driver, "_check_disk", "step_down(self.core)", "pass", HANGS),
+    "a leader whose disk hangs does not step down": Bug(
+        Driver, "_check_disk", "self.core_internals.step_down()", "pass", HANGS
+    ),
     "a checkpoint forgets the vote": Bug(DurableStorage, "persist", "self._hard_state = hard_state", "pass", CRASHES),
     "replaced entries are read back": Bug(
         DurableStorage, "_load", "del entries[max(0, appended[0].index - entries[0].index) :]", "pass"
