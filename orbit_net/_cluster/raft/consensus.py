@@ -55,7 +55,7 @@ from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
-from orbit_net._cluster.raft.storage.stored_data import loaded
+from orbit_net._cluster.raft.storage.stored_data import kept_open
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
 from orbit_net._cluster.wal.stuck_writes import run_watched
@@ -216,7 +216,7 @@ class RaftConsensus(Openable):
         self._driver: Driver | None = None
         self._router: MessageRouter | None = None
         self._forwarder: Forwarder | None = None
-        self._removals: set[RemovalCheck] = set()
+        self._removal_checks: set[RemovalCheck] = set()
         self._tasks = TaskOwner("a RaftConsensus")
         self._conditions = Conditions()
         self._stopped = anyio.Event()
@@ -616,10 +616,10 @@ class RaftConsensus(Openable):
                 raise ProposalDropped(f"cannot remove {node_id}: it is not a member of the Raft cluster")
             if (reason := check.objection()) is not None:  # again, because another removal may have come first
                 raise ProposalDropped(reason)
-            self._removals.discard(check)
+            self._removal_checks.discard(check)
             return now.without(name)
 
-        self._removals.add(check)
+        self._removal_checks.add(check)
         try:
             await self._wait_for_removals(timeout, own=check)
             driver.in_next_turn(driver.core_internals.begin_round)
@@ -630,13 +630,13 @@ class RaftConsensus(Openable):
                     raise ProposalDropped(reason) from None
             return await self._change(driver, without, NodeLeave(node_id), timeout)
         finally:
-            self._removals.discard(check)
+            self._removal_checks.discard(check)
 
     async def _wait_for_removals(self, timeout: Timeout, *, own: RemovalCheck | None = None) -> None:
         """Keep a call from overtaking the removals that wait for their check."""
-        if earlier := self._removals - {own}:
+        if earlier := self._removal_checks - {own}:
             with suppress(OutcomeUnknown):  # those are about to be refused
-                await self._until(lambda: earlier.isdisjoint(self._removals), timeout)
+                await self._until(lambda: earlier.isdisjoint(self._removal_checks), timeout)
 
     async def _change(
         self,
@@ -674,7 +674,7 @@ class RaftConsensus(Openable):
         if type(message) is InstallSnapshot:
             # From a transport inside one process, the data is the leader's own file, which its next snapshot deletes.
             try:
-                message = replace(message, snapshot=loaded(message.snapshot))
+                message = replace(message, snapshot=kept_open(message.snapshot))
             except StorageError as error:
                 _log.info("%s dropped a Raft snapshot, which the leader will send again: %s", self.node_id, error)
                 return
@@ -751,11 +751,16 @@ class RaftConsensus(Openable):
         return f"<RaftConsensus {self.node_id}: {what}>"
 
 
+# A program's override or patch may lack the argument ``forward``.
+_PROPOSE: Final = RaftConsensus.propose
+_READ_INDEX: Final = RaftConsensus.read_index
+
+
 async def propose_as_leader(consensus: RaftConsensus, command: RaftCommand) -> Applied:
     """Propose a command that must never be forwarded. Raises :class:`NotLeader` on a follower."""
     if not _forwards(consensus):
         return await consensus.propose(command)
-    return await RaftConsensus.propose(consensus, command, forward=False)  # a subclass may lack the argument
+    return await _PROPOSE(consensus, command, forward=False)
 
 
 async def read_as_leader(consensus: RaftConsensus) -> None:
@@ -763,7 +768,7 @@ async def read_as_leader(consensus: RaftConsensus) -> None:
     if not _forwards(consensus):
         await consensus.read_index()
         return
-    await RaftConsensus.read_index(consensus, forward=False)
+    await _READ_INDEX(consensus, forward=False)
 
 
 def _forwards(consensus: object) -> bool:

@@ -15,7 +15,15 @@ from orbit_net.model import NodeId
 from orbit_net.observe import EntryPhase, ProposalEnded, ProposalStarted, observe
 from orbit_net.proto.orbit.consensus import ForwardRequestProto, LogEntryProto, PeerMessageProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-from orbit_net.raft import CoreConfig, GrpcRaftTransport, KeyValueStore, NodeLeave, RaftConfig, UserCommand
+from orbit_net.raft import (
+    CoreConfig,
+    GrpcRaftTransport,
+    KeyValueStore,
+    NodeLeave,
+    RaftConfig,
+    RaftConsensus,
+    UserCommand,
+)
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
 from support import raftmembers
@@ -277,6 +285,14 @@ async def test_changes_of_members_and_the_fences_of_the_key_space_are_not_forwar
         for call in (node.propose(NodeLeave(NodeId("b"))), propose_as_leader(node, ONE), read_as_leader(node)):
             with pytest.raises(NotLeader):
                 await call
+        assert (await propose_as_leader(leader.consensus, ONE)).result == {1}
+
+
+async def test_fences_of_the_key_space_work_beside_a_patch_without_the_argument_forward(monkeypatch):
+    async with three() as (_, _, leader):
+        monkeypatch.setattr(RaftConsensus, "propose", lambda self, command, *, timeout=None: None)
+        monkeypatch.setattr(RaftConsensus, "read_index", lambda self, *, timeout=None: None)
+        await read_as_leader(leader.consensus)
         assert (await propose_as_leader(leader.consensus, ONE)).result == {1}
 
 

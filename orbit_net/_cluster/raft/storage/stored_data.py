@@ -16,19 +16,19 @@ class StoredData:
     """The records of a checkpoint after its header."""
 
     def __init__(self, checkpoint: StoredCheckpoint) -> None:
-        self._checkpoint = checkpoint
+        self.checkpoint = checkpoint
 
     def __iter__(self) -> Iterator[bytes]:
-        pieces = iter(self._checkpoint)
+        pieces = iter(self.checkpoint)
         next(pieces)
         yield from pieces
 
     def __repr__(self) -> str:
-        return f"<the data in {self._checkpoint!r}>"
+        return f"<the data in {self.checkpoint!r}>"
 
 
-def loaded(snapshot: Snapshot) -> Snapshot:
-    """Return a snapshot whose data no storage can delete. Raises :class:`StorageError` if one has already."""
+def kept_open(snapshot: Snapshot) -> Snapshot:
+    """Return a snapshot whose data outlives its file. Raises :class:`StorageError` if that is already deleted."""
     if isinstance(snapshot.data, StoredData):
-        return replace(snapshot, data=tuple(snapshot.data))
+        return replace(snapshot, data=StoredData(snapshot.data.checkpoint.kept_open()))
     return snapshot
