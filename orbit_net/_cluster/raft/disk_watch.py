@@ -9,8 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._cluster.wal.stuck_writes import is_time_virtual
+
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from orbit_net._cluster.feature_settings import RaftConfig
 
 _MIN_TIMEOUT: Final = 5.0
 """Seconds. A healthy disk can take far longer than an election timeout for one sync."""
@@ -19,9 +23,12 @@ _MIN_TIMEOUT: Final = 5.0
 class DiskWatch:
     """Times a node's writes, of which one is in progress at most."""
 
-    def __init__(self, clock: Callable[[], float], election_timeout: float) -> None:
+    def __init__(self, clock: Callable[[], float], config: RaftConfig) -> None:
         self._clock = clock
-        self._min_timeout = self._timeout = max(_MIN_TIMEOUT, election_timeout)
+        self._min_timeout = max(_MIN_TIMEOUT, config.election_timeout[1])
+        if is_time_virtual():  # hours may pass during a healthy write, and the program's timeout allows for that
+            self._min_timeout = max(self._min_timeout, config.proposal_timeout)
+        self._timeout = self._min_timeout
         self._started = 0.0
         self._behind_since: float | None = None
 

@@ -25,7 +25,6 @@ from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
 from orbit_net._cluster.raft.storage_writer import StorageWriter
 from orbit_net._cluster.raft.ticker import Ticker
-from orbit_net._cluster.raft.unknown_outcome import of_single_node
 from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import (
     ConfigurationError,
@@ -107,7 +106,7 @@ class Driver:
         """An entry that is known to be committed, until this node's log has committed it too."""
         self._clock = current_backend().clock
         self._ticker = Ticker(config.tick, self._on_tick)
-        self._disk = DiskWatch(self._clock, config.election_timeout[1])
+        self._disk = DiskWatch(self._clock, config)
         self._has_applied = False  # since the compactor last looked
         self._turn_due = False
         self._refused = 0
@@ -456,8 +455,6 @@ class Driver:
             unexpected = InternalError(f"Raft failed with {type(error).__name__}")
             unexpected.__cause__ = error
             error = unexpected
-        if isinstance(error, StorageError) and self.waiters.entries and len(self.core.log.membership.members) == 1:
-            error = of_single_node(error)
         self._end(error)
 
     def halt(self, error: RaftError) -> None:

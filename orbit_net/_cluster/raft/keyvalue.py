@@ -103,7 +103,8 @@ def _frozen(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 def _detached(value: Any) -> Any:
     """Return a copy of the containers in a value. Editing the replica's own would make it differ from the others.
 
-    It needs no recursion for JSON, which may be nested deeply. A subclass of the store may also keep other types.
+    It needs no recursion for JSON, which may be nested deeply. A subclass of the store may also keep other types,
+    which can be immutable. Only the built-in containers are copied.
     """
     holder = [value]
     copies: list[Any] = [holder]
@@ -111,12 +112,12 @@ def _detached(value: Any) -> Any:
     while copies:
         container = copies.pop()
         for key, item in container.items() if isinstance(container, dict) else enumerate(container):
-            if isinstance(item, (dict, list)):
+            if type(item) in (dict, list):
                 if id(item) not in seen:
                     seen[id(item)] = copy(item)
                     copies.append(seen[id(item)])
                 container[key] = seen[id(item)]
-            elif isinstance(item, (set, bytearray)):
+            elif type(item) in (set, bytearray):
                 container[key] = copy(item)
     return holder[0]
 

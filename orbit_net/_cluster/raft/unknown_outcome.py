@@ -1,53 +1,71 @@
-"""The error of a proposal that other nodes may have, when a failure stops this one."""
+"""The error of a proposal that other nodes or the disk may have, when a failure stops this node.
+
+Programs of earlier releases expect the failure itself there. So the error is an :class:`OutcomeUnknown` that also has
+the failure's class, arguments and attributes, and is equal to it.
+"""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import lru_cache
+from types import MemberDescriptorType
 from typing import Any, Final
 
 from orbit_net.errors import OutcomeUnknown
 
 _CLASSES: Final = 32
 """Classes of failures whose combination with :class:`OutcomeUnknown` is cached. A program has one or two."""
+_OUTLOOK: Final = "the Raft node has stopped, but the cluster may still apply the command"
 
 
 def after_sending(failure: Exception) -> Exception:
-    """Return an :class:`OutcomeUnknown` that is also of the class of ``failure``, which programs catch."""
+    """Return the error for a proposal that may be applied although ``failure`` has stopped its node."""
     if isinstance(failure, OutcomeUnknown):
         return failure
-    text = f"{failure}; the Raft node has stopped, but the cluster may still apply the command"
+    text = f"{failure}; {_OUTLOOK}"
+    attributes = _attributes(failure) | {"_orbit_failure": failure, "_orbit_text": text}
     try:
-        error = _combined(type(failure), (text,), vars(failure))
+        error = _combined(type(failure), attributes)
     except TypeError:  # a program's class may not allow a subclass
         error = OutcomeUnknown(text)
-    if isinstance(failure, OSError) and isinstance(error, OSError):  # these are not in vars()
-        error.errno, error.strerror, error.filename = failure.errno, failure.strerror, failure.filename
-    error.__cause__ = failure
+    object.__setattr__(error, "__cause__", failure)  # it may be a frozen dataclass
     return error
 
 
-def of_single_node(failure: Exception) -> Exception:
-    """Return the one error that both a single node and its proposers raise, with the cause of ``failure``.
+def _attributes(error: Exception) -> dict[str, Any]:
+    """Return the arguments and attributes of an error, with those in slots, such as the ``errno`` of an OSError."""
+    attributes = vars(error) | {"args": error.args}
+    for kind in type(error).__mro__:
+        for name, member in vars(kind).items():
+            if isinstance(member, MemberDescriptorType):
+                with suppress(AttributeError):  # an empty slot
+                    attributes[name] = member.__get__(error)
+    return attributes
 
-    The commands that it was writing may be on disk, and are then applied after a restart.
-    """
-    error = after_sending(failure)
-    error.__cause__ = failure.__cause__
-    return error
 
-
-def _combined(kind: Any, args: tuple[object, ...], attributes: dict[str, Any]) -> Exception:
+def _combined(kind: Any, attributes: dict[str, Any]) -> Exception:
     combination = _combination(kind)
     error = combination.__new__(combination)  # the constructor of a program's class may take anything
-    error.args = args
-    vars(error).update(attributes)
+    for name, value in attributes.items():
+        with suppress(AttributeError):  # a read-only slot
+            object.__setattr__(error, name, value)
     return error
 
 
 @lru_cache(_CLASSES)
 def _combination(kind: type[Exception]) -> type[Exception]:
     def reduce(error: Exception) -> tuple[object, ...]:
-        return _combined, (kind, error.args, vars(error))
+        return _combined, (kind, _attributes(error) | {"_orbit_failure": object()})
 
-    namespace = {"__module__": OutcomeUnknown.__module__, "__reduce__": reduce, "__str__": OutcomeUnknown.__str__}
+    namespace = {
+        "__module__": OutcomeUnknown.__module__,
+        "__reduce__": reduce,
+        "__str__": lambda error: vars(error)["_orbit_text"],
+        "__eq__": lambda error, other: _failure_of(error) is _failure_of(other),
+        "__hash__": lambda error: hash(_failure_of(error)),
+    }
     return type(OutcomeUnknown.__name__, (OutcomeUnknown, kind), namespace)
+
+
+def _failure_of(error: object) -> object:
+    return getattr(error, "_orbit_failure", error)

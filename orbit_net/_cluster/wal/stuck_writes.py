@@ -8,6 +8,7 @@ seconds: a write reads no clock, and a pause of the event loop is not blamed on 
 from __future__ import annotations
 
 import logging
+import sys
 from contextlib import closing, contextmanager
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -48,7 +49,7 @@ class StuckWriteWatch:
         """Record the start of a write, and return the argument for :meth:`end`."""
         write = object()
         self._writes[write] = self._checks, _BULK_CHECKS if is_bulk else _APPEND_CHECKS
-        if self._cancel_timer is None and not _is_time_virtual():
+        if self._cancel_timer is None and not is_time_virtual():
             self._cancel_timer = _call_later(_INTERVAL, self._check)
         return write
 
@@ -102,9 +103,14 @@ async def run_watched(log: object, function: Callable[..., Result], *args: objec
         return await run_to_completion(function, *args)
 
 
-def _is_time_virtual() -> bool:
+def is_time_virtual() -> bool:
     """Return whether the clock would jump to a timer while the write runs in its thread."""
-    return stopwatch.now is not perf_counter
+    if stopwatch.now is not perf_counter:
+        return True
+    if "trio.testing" not in sys.modules or current_backend().call_at is not None:
+        return False
+    trio = sys.modules["trio"]
+    return isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
 
 
 def _call_later(delay: float, callback: Callable[[], None]) -> Callable[[], object]:

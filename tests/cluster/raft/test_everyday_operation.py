@@ -2,7 +2,7 @@
 
 import pickle
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import count
 
 import anyio
@@ -174,6 +174,43 @@ async def test_proposal_that_outlives_its_storage_has_an_unknown_outcome(config,
             await leader.wait_stopped()
         assert not isinstance(stopped.value, OutcomeUnknown)
         await eventually(lambda: cluster.machines[follower].items == [1])
+
+
+@dataclass(slots=True)
+class CodedError(StorageError):
+    code: int
+
+
+@pytest.mark.parametrize("members", [[A], [A, B, C]], ids=["single node", "three nodes"])
+async def test_proposer_gets_the_arguments_and_slots_of_the_error_that_stops_its_node(members):
+    error = CodedError(28)
+
+    def fail(*arguments):
+        raise error
+
+    async with memory_cluster(members) as cluster:
+        leader = await cluster.leader()
+        cluster.disks[leader.node_id].persist = fail
+        with pytest.raises(OutcomeUnknown, match="may still apply") as caught:
+            await leader.propose(UserCommand(1))
+        assert (caught.value.code, caught.value.args) == (28, error.args)
+        with pytest.raises(StorageError) as stopped:
+            await leader.wait_stopped()
+        assert stopped.value is error
+        assert caught.value == error
+
+
+class ReadOnly(dict):
+    def __setitem__(self, key, value):
+        raise TypeError("read-only")
+
+
+async def test_value_that_a_subclass_has_made_immutable_can_be_read_and_deleted():
+    async with memory_cluster(()) as cluster:
+        values = await key_value_cluster(cluster)
+        value = ReadOnly(inner=ReadOnly(count=1))
+        cluster.machines[(await cluster.leader()).node_id].values["key"] = value
+        assert (await values.get("key"), await values.delete("key")) == (value, value)
 
 
 @pytest.mark.parametrize(("own_address", "warns"), [("0.0.0.0:7000", True), ("127.0.0.1:7000", False)])

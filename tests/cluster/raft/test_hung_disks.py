@@ -38,10 +38,10 @@ async def spin(condition):
 
 
 @asynccontextmanager
-async def stalled(members, hung):
+async def stalled(members, hung, **settings):
     """Yield a cluster that A leads, while the disks of ``hung`` do not finish a write."""
     disks = {node: HangingDisk() for node in hung}
-    config = replace(CONFIG, forward=True)
+    config = replace(CONFIG, forward=True, **settings)
     async with memory_cluster((), config=config, transport=ForwardingTransport) as cluster:
         cluster.disks.update(disks)
         for node in members:
@@ -89,6 +89,13 @@ async def test_leader_keeps_its_term(members, hung, seconds):
             cluster.disks[node].works.set()
         await spin(lambda: 1 in cluster.machines[A].items)
         assert (leader.is_leader(), leader.get_current_term()) == (True, term)
+
+
+async def test_write_may_take_the_whole_proposal_timeout_in_virtual_time():
+    async with stalled((A, B, C), [A], proposal_timeout=3_600) as cluster:
+        await cluster.nodes[B].propose(UserCommand(1))
+        await anyio.sleep(20)
+        assert cluster.nodes[A].is_leader()
 
 
 async def test_removal_of_a_healthy_node_is_refused_while_the_disk_of_another_hangs():

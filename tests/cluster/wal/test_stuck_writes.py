@@ -5,6 +5,8 @@ from contextlib import closing
 
 import anyio
 import pytest
+import trio
+import trio.testing
 
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.transactions.core.effects import Effects
@@ -121,7 +123,7 @@ async def test_log_that_is_closed_during_a_write_stays_locked_until_the_write_en
 
 @pytest.mark.usefixtures("virtual_time")
 async def test_each_stall_is_logged_once_and_neither_slow_writes_nor_reported_ones_are(caplog, monkeypatch):
-    monkeypatch.setattr(stuck_writes, "_is_time_virtual", lambda: False)
+    monkeypatch.setattr(stuck_writes, "is_time_virtual", lambda: False)
     with closing(stuck_writes.StuckWriteWatch("log")) as watch:
         for seconds, is_bulk, expected in [(5.5, False, 0), (5.5, False, 0), (19, True, 0), (60, False, 1)]:
             with watch.writing(is_bulk=is_bulk):
@@ -146,3 +148,12 @@ async def test_virtual_time_does_not_jump_while_a_log_is_loaded(tmp_path):
         before = anyio.current_time()
         await node.start(GrpcRaftTransport(NODE, {}))
         assert anyio.current_time() - before < 1
+
+
+def test_trios_mock_clock_does_not_jump_while_a_log_is_loaded(tmp_path):
+    async def start():
+        async with RaftConsensus(NODE, [NODE], storage=DurableStorage(tmp_path)) as node:
+            await node.start(GrpcRaftTransport(NODE, {}))
+            return trio.current_time()
+
+    assert trio.run(start, clock=trio.testing.MockClock(autojump_threshold=0)) < 1
