@@ -421,6 +421,29 @@ async def test_status_that_comes_as_a_separate_message_as_from_orbit_rs_ends_the
         assert (table.commits, service.in_doubt_transactions, sender.send_message.call_count) == (1, [], 1)
 
 
+@pytest.mark.parametrize("failures", [0, 1], ids=["finished", "failed"])
+async def test_commit_that_arrives_during_a_query_outranks_its_presumed_abort(failures):
+    table, queried, may_respond = Table(), anyio.Event(), anyio.Event()
+    table.commit = mock.AsyncMock(wraps=table.commit)
+    table.abort = mock.AsyncMock(wraps=table.abort)
+
+    class SlowSender(Sender):
+        async def send_message(self, target, message, **options):
+            queried.set()
+            await may_respond.wait()
+            return await super().send_message(target, message, **options)
+
+    async with serving(table, SlowSender(PRESUMED_ABORTED)) as service, service.recovering(table.prepared):
+        await send(service, Prepare(ID, (), 1))
+        await queried.wait()
+        table.errors = [ConnectionError()] * failures
+        await send(service, Commit(ID))
+        may_respond.set()
+        await anyio.wait_all_tasks_blocked()
+        assert (table.commit.call_count, table.abort.call_count) == (1 + failures, 0)
+        assert (table.commits, service.in_doubt_transactions) == (1, [])
+
+
 async def test_resolve_does_not_overrule_a_coordinator():
     table, sender = Table(), Sender()
     async with serving(table, sender) as service:
