@@ -103,7 +103,7 @@ class Round:
 
 @dataclass(slots=True)
 class Result:
-    """What a round has found, if the replica still holds its slot.
+    """The findings of a round, unless the replica's slot was fenced.
 
     Attributes:
         states: The state of each transaction that was asked for.
