@@ -95,6 +95,20 @@ class Sender:
         return StatusResponse(message.transaction_id, self.state) if isinstance(message, QueryStatus) else None
 
 
+class SlowSender(Sender):
+    """Its coordinator responds only once ``may_respond`` is set."""
+
+    def __init__(self, state):
+        super().__init__(state)
+        self.queried = anyio.Event()
+        self.may_respond = anyio.Event()
+
+    async def send_message(self, target, message, **options):
+        self.queried.set()
+        await self.may_respond.wait()
+        return await super().send_message(target, message, **options)
+
+
 @asynccontextmanager
 async def serving(table, sender):
     registry = ParticipantRegistry()
@@ -257,6 +271,17 @@ async def test_manual_transaction_commits_when_it_is_retried_after_its_abort(fai
         await anyio.sleep(40)
         await send(service, Commit(identity))
         assert table.commits == 1
+
+
+async def test_next_attempt_of_a_manual_transaction_ignores_a_query_about_the_last():
+    table, identity, sender = Table(), TransactionId.new(APP), SlowSender(abort_of_all(None))
+    async with serving(table, sender) as service:
+        await send(service, Prepare(identity, (), 1))
+        await sender.queried.wait()
+        await send(service, Prepare(identity, (), 30))
+        sender.may_respond.set()
+        await anyio.wait_all_tasks_blocked()
+        assert service.in_doubt_transactions == list(table.held) == [identity]
 
 
 async def test_late_prepare_of_an_aborted_manual_transaction_is_aborted_by_a_query():
@@ -423,22 +448,15 @@ async def test_status_that_comes_as_a_separate_message_as_from_orbit_rs_ends_the
 
 @pytest.mark.parametrize("failures", [0, 1], ids=["finished", "failed"])
 async def test_commit_that_arrives_during_a_query_outranks_its_presumed_abort(failures):
-    table, queried, may_respond = Table(), anyio.Event(), anyio.Event()
+    table, sender = Table(), SlowSender(PRESUMED_ABORTED)
     table.commit = mock.AsyncMock(wraps=table.commit)
     table.abort = mock.AsyncMock(wraps=table.abort)
-
-    class SlowSender(Sender):
-        async def send_message(self, target, message, **options):
-            queried.set()
-            await may_respond.wait()
-            return await super().send_message(target, message, **options)
-
-    async with serving(table, SlowSender(PRESUMED_ABORTED)) as service, service.recovering(table.prepared):
+    async with serving(table, sender) as service, service.recovering(table.prepared):
         await send(service, Prepare(ID, (), 1))
-        await queried.wait()
+        await sender.queried.wait()
         table.errors = [ConnectionError()] * failures
         await send(service, Commit(ID))
-        may_respond.set()
+        sender.may_respond.set()
         await anyio.wait_all_tasks_blocked()
         assert (table.commit.call_count, table.abort.call_count) == (1 + failures, 0)
         assert (table.commits, service.in_doubt_transactions) == (1, [])

@@ -179,6 +179,13 @@ async def test_2pc_participant_shortens_a_success_reply_to_a_flag_only_if_the_se
     assert short.reply == (None if usual else full.reply)
 
 
+async def test_each_target_of_a_broadcast_reports_its_own_processing_time():
+    times = iter([0.0, 1.0, 1.25, 2.0, 2.0005])
+    service = serving((A, Recorder()), (B, Recorder()), clock=lambda: next(times))
+    response = await service.broadcast_transaction_message(replace(broadcast(Commit(ID), A, B), accepts_agreed=True))
+    assert [(each.agreed, each.processing_time_ms) for each in response.results] == [(True, 250), (True, 0)]
+
+
 async def test_2pc_broadcast_starts_tasks_only_for_participants_that_block():
     tasks, all_here = [], anyio.Event()
 

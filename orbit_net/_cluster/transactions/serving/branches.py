@@ -21,7 +21,7 @@ has not committed, so the participant's side must ask. Five rules ensure that ea
 from __future__ import annotations
 
 from collections import OrderedDict
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -67,16 +67,16 @@ class Branch:
     name: Name
     due: float
     delay: float = _FIRST_DELAY
+    may_be_prepared: bool = False
+    is_disconnected: Callable[[], bool] | None = None
     preparing: int = 0
     deciding: int = 0
     decision: Decision | None = None
     voted_at: float = inf
     decided_at: float = inf
-    may_be_prepared: bool = False
     was_scanned: bool = False
     was_executed: bool = False
     """Whether a decision has succeeded while a ``prepare`` was running."""
-    is_disconnected: Callable[[], bool] | None = None
 
     @property
     def is_overdue(self) -> bool:
@@ -141,8 +141,9 @@ class Branches:
         return self._last_text
 
     # --- requests --------------------------------------------------------------------------------
+    # Hot path: these run for each target of a broadcast, and a keyword argument makes a call slower.
 
-    def begin_prepare(self, name: Name, message: Prepare, now: float, *, is_orbit_rs: bool) -> Branch | TransactionVote:
+    def begin_prepare(self, name: Name, message: Prepare, now: float, is_orbit_rs: bool) -> Branch | TransactionVote:
         """Return the branch for which to call ``prepare``, or the vote if the transaction is already decided."""
         identity = message.transaction_id
         text = self._last_text if identity is self._last_id else self._text_of(identity)
@@ -151,8 +152,9 @@ class Branches:
         branch = self.unfinished.get(key)
         is_repeated = branch is not None or is_committed is not None
         if is_repeated and not is_committed and is_manual(identity) and not is_orbit_rs:
-            self._begin_attempt(key)
-            branch = self.unfinished.get(key)
+            self._committed.pop(key, None)
+            if branch is not None:
+                branch = self._begin_attempt(branch)
         elif is_committed is False:
             return TransactionVote.no("the transaction has been aborted")
         if is_committed and identity.log_id:
@@ -172,16 +174,18 @@ class Branches:
         branch.preparing += 1
         return branch
 
-    def _begin_attempt(self, key: _Key) -> None:
-        """Keep the abort of a manual transaction's earlier attempt from undoing the next one."""
-        self._committed.pop(key, None)
-        branch = self.unfinished.get(key)
-        if branch is None:
-            return
+    def _begin_attempt(self, branch: Branch) -> Branch:
+        """Return the branch for a manual transaction's next attempt, which no abort of an earlier one can undo."""
+        key = branch.key
         branch.decision, branch.voted_at, branch.decided_at, branch.was_executed = None, inf, inf, False
         self.unfinished.move_to_end(key)
-        if not branch.preparing:  # a query in flight holds the old object, so its response is ignored
-            self.unfinished[key] = replace(branch, deciding=0, was_scanned=False)
+        if branch.preparing:
+            return branch
+        # A query in flight holds the old object, so its response is ignored.
+        successor = self.unfinished[key] = Branch(
+            key, branch.id, branch.name, branch.due, branch.delay, branch.may_be_prepared, branch.is_disconnected
+        )
+        return successor
 
     def end_prepare(self, branch: Branch, *, has_vote: bool, voted_no: bool) -> Decision | None:
         """Record the end of ``prepare``. Return a decision that has overtaken it, which must be executed again."""
@@ -213,15 +217,16 @@ class Branches:
         if key not in self.unfinished and len(self.unfinished) < MAX_BRANCHES:
             self.unfinished[key] = Branch(key, identity, name, -inf)
 
-    def begin_decision(self, name: Name, decision: Decision, *, is_orbit_rs: bool) -> Branch | None:
+    def begin_decision(self, name: Name, decision: Decision, is_orbit_rs: bool) -> Branch | None:
         """Record the start of ``commit`` or ``abort``. Return its branch, if there is one."""
         identity = decision.transaction_id
         text = self._last_text if identity is self._last_id else self._text_of(identity)
         key = text, name
         branch = self.unfinished.get(key)
         commits = isinstance(decision, Commit)
-        is_unprepared_commit = commits and branch is None and not identity.log_id and not is_orbit_rs
-        if not is_unprepared_commit and len(name[1]) <= _MAX_KEY:
+        if branch is None and commits and not identity.log_id and not is_orbit_rs:
+            return None  # a Commit that comes before its Prepare is not retained
+        if len(name[1]) <= _MAX_KEY:
             self._committed.setdefault(key, commits)
             if len(self._committed) > _RETAINED:
                 self._committed.popitem(last=False)
@@ -241,7 +246,7 @@ class Branches:
         branch.decision = decision
         self.unfinished.move_to_end(branch.key, last=isinstance(decision, Commit))
 
-    def end_decision(self, branch: Branch, clock: Callable[[], float], *, is_final: bool) -> None:
+    def end_decision(self, branch: Branch, clock: Callable[[], float], is_final: bool) -> None:
         """Record the end of ``commit`` or ``abort``. Unless it is final, it is repeated when the branch is due."""
         branch.deciding -= 1
         if is_final:
