@@ -25,7 +25,7 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, configuration, duration
 from orbit_net._cluster.feature_settings import TransactionConfig
 from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
-from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, CoordinatorCore
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, CoordinatorCore
 from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
@@ -61,7 +61,7 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
     from contextlib import AbstractAsyncContextManager
     from types import TracebackType
 
@@ -272,9 +272,27 @@ class TransactionAttempt:
 
 
 class _DispatchedCore(CoordinatorCore):
-    """The core, with what its ``dispatcher`` knows about the Prepares in flight."""
+    """The core of a :class:`TransactionCoordinator`. Unlike its base class it is private, so it can gain methods.
+
+    It also uses what its ``dispatcher`` knows about the Prepares in flight.
+    """
 
     dispatcher: Dispatcher
+
+    @property
+    def refused(self) -> Collection[TransactionId]:
+        """The commits that a participant has refused, oldest first."""
+        return self._refused
+
+    def forget(self, transaction_id: TransactionId) -> CoordinatorEffects:
+        """Turn a refused commit into a finished one. Raises :class:`TransactionRefused` for any other transaction."""
+        return self._forget(transaction_id)
+
+    def outcome(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the state of a transaction for an application, for which an abort must be certain."""
+        state = self.status(transaction_id)
+        is_covered = transaction_id.log_id and transaction_id.number >= self._horizon
+        return FORGOTTEN if state is PRESUMED_ABORTED and not is_covered else state
 
     def _describe(self, transaction_id: TransactionId, actors: list[AddressableReference]) -> str:
         return self.dispatcher.describe(transaction_id, actors)
@@ -394,7 +412,7 @@ class TransactionCoordinator(Openable):
         return self
 
     def _warn_of_refused(self) -> None:
-        if refused := self._core._refused:  # noqa: SLF001 - not public
+        if refused := self._core.refused:
             _log.warning(
                 "%s keeps %d commits that participants refused. %s", self.node_id, len(refused), _REFUSED_REMEDY
             )
@@ -451,7 +469,7 @@ class TransactionCoordinator(Openable):
 
         Their state is FAILED, with the reasons. A participant that finds its vote again still commits.
         """
-        return list(self._core._refused)  # noqa: SLF001 - not public
+        return list(self._core.refused)
 
     @checkpoint_failures
     async def forget(self, transaction_id: TransactionId | str) -> None:
@@ -465,8 +483,8 @@ class TransactionCoordinator(Openable):
             TransactionInDoubt: The log has failed.
         """
         self._check()
-        transaction_id = find_id(transaction_id, self._core._refused)  # noqa: SLF001 - not public
-        self._driver.do(self._core._forget(transaction_id))  # noqa: SLF001 - not public
+        transaction_id = find_id(transaction_id, self._core.refused)
+        self._driver.do(self._core.forget(transaction_id))
         try:
             await self._driver.sync()
         except StorageError as error:
@@ -682,7 +700,7 @@ class TransactionCoordinator(Openable):
         the log has failed.
         """
         self._check()
-        state = self._core._outcome(transaction_id)  # noqa: SLF001 - not public
+        state = self._core.outcome(transaction_id)
         if state is FORGOTTEN and self._is_manual(transaction_id):
             state = NOT_COORDINATED
         try:

@@ -335,12 +335,6 @@ class CoordinatorCore:
             return LOST
         return PRESUMED_ABORTED if transaction is None else transaction.state
 
-    def _outcome(self, transaction_id: TransactionId) -> TransactionState:
-        """Return the state of a transaction for an application, for which an abort must be certain."""
-        state = self.status(transaction_id)
-        is_covered = transaction_id.log_id and transaction_id.number >= self._horizon
-        return FORGOTTEN if state is PRESUMED_ABORTED and not is_covered else state
-
     def get(self, transaction_id: TransactionId) -> Transaction | None:
         """Return an unfinished or recently finished transaction, or a commit that a participant refused, or None."""
         transaction = self.transactions.get(transaction_id) or self.ended.get(transaction_id)
