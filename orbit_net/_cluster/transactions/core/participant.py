@@ -39,16 +39,7 @@ from orbit_net._cluster.transactions.core.messages import (
 )
 from orbit_net._cluster.transactions.core.operations import state_after
 from orbit_net._cluster.transactions.core.read import asks_for_state, check_unchanged, is_read
-from orbit_net._cluster.transactions.core.records import (
-    Applied,
-    Kept,
-    KeptRecord,
-    Known,
-    Stored,
-    Undone,
-    Voted,
-    VoteRecord,
-)
+from orbit_net._cluster.transactions.core.records import Applied, Stored, Undone, Voted, VoteRecord
 from orbit_net._cluster.transactions.transaction_id import SHARED_QUERY_INTERVAL, as_text, is_shared
 from orbit_net.errors import InvocationFailed, TransactionRefused
 
@@ -178,17 +169,6 @@ class ParticipantCore:
         for vote in stored.votes:
             self._hold((vote.actor, vote.transaction_id), vote.state, now, now)
         return self.tick(now)
-
-    def _export(self) -> Stored:
-        """Return a copy of the committed states and the history, without the votes."""
-        return Stored(dict(self._states), (), *self._history.export())
-
-    def _import(self, stored: Stored) -> Effects[KeptRecord]:
-        """Add committed states and history that another node has exported."""
-        self._states.update(stored.states)
-        pruned = self._history.merge(stored.applied, stored.horizons)
-        kept = (Kept(*each) for each in stored.states.items())
-        return Effects(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
 
     # --- queries ---------------------------------------------------------------------------------
 

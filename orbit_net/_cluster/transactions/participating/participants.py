@@ -32,9 +32,9 @@ from orbit_net._cluster.transactions.core.messages import (
     Vote,
 )
 from orbit_net._cluster.transactions.core.operations import converted_key
-from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.participating.deletions import DeletionReview
+from orbit_net._cluster.transactions.participating.hosted_core import HostedCore
 from orbit_net._cluster.transactions.participating.key_forms import KeyForms
 from orbit_net._cluster.transactions.participating.log_check import OTHER_LOG, LogCheck
 from orbit_net._cluster.transactions.sending.internals import ask_coordinator
@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionMessage, TransactionOperation
+    from orbit_net._cluster.transactions.core.participant import ParticipantCore
     from orbit_net._cluster.transactions.core.records import Voted, VoteRecord
     from orbit_net._cluster.transactions.storage.log import VoteLog
     from orbit_net._cluster.transactions.transaction_id import TransactionId
@@ -219,9 +220,8 @@ class DurableParticipants(Openable):
             check_log(log, "a VoteLog, such as DiskVoteLog(folder)", (DiskLog, MemoryLog))
         self.config = config or ParticipantConfig()
         self._behaviours: dict[str, Behaviour] = {}
-        self._core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed)
-        self._core._on_deletion = DeletionReview()  # noqa: SLF001 - not public
-        self._core._on_state = partial(_warn_of_converted_key, set())  # noqa: SLF001 - not public
+        self._core = HostedCore(node_id, self.config, self._behaviours, _behaviour_failed)
+        self._core.review_with(DeletionReview(), partial(_warn_of_converted_key, set()))
         self._sender = sender
         self._log = MemoryVoteLog() if log is None else log
         self._admission: Admission | None = None
@@ -235,7 +235,7 @@ class DurableParticipants(Openable):
         )
         self._key_forms = KeyForms(node_id, sender, self._driver.tasks)
         core = self._core
-        self._log_check = LogCheck(node_id, sender, self._driver.tasks, lambda: bool(core._states))  # noqa: SLF001
+        self._log_check = LogCheck(node_id, sender, self._driver.tasks, lambda: bool(core.states))
         self._is_recovered = isinstance(self._log, MemoryVoteLog) and not self._log.writes  # nothing to recover
         self._warned: set[TransactionId] = set()
         self._calls = Replies()
@@ -419,7 +419,7 @@ class DurableParticipants(Openable):
 
     def _other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
         """Return the nodes to ask before a vote for an actor in text form; see :mod:`.key_forms`."""
-        return {} if actor in self._core._states else self._key_forms.other_homes(actor)  # noqa: SLF001 - not public
+        return {} if actor in self._core.states else self._key_forms.other_homes(actor)
 
     async def _prepare_at_home(
         self,
@@ -452,10 +452,9 @@ class DurableParticipants(Openable):
 
     def _usage(self, actor: AddressableReference) -> TransactionState:
         """Return COMMITTED if the actor has a state on this node, PREPARED if it may get one, and otherwise UNKNOWN."""
-        core = self._core
-        if actor in core._states:  # noqa: SLF001 - not public
+        if actor in self._core.states:
             return TransactionState(StateKind.COMMITTED)
-        is_in_use = core._locks.holder(actor) is not None or self._key_forms.is_checking(actor)  # noqa: SLF001
+        is_in_use = self._core.is_locked(actor) or self._key_forms.is_checking(actor)
         return TransactionState(StateKind.PREPARED if is_in_use else StateKind.UNKNOWN)
 
     @checkpoint_failures

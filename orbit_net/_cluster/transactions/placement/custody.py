@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.feature_settings import ParticipantConfig
-from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.records import Stored
+from orbit_net._cluster.transactions.participating.hosted_core import HostedCore
 from orbit_net._cluster.transactions.storage.disk import DiskVoteLog, local_directory
 from orbit_net.model import NodeId
 
@@ -34,7 +34,7 @@ class Custody:
         self._core = node.participants._core
         node.participants._admission = admission
         node.coordinator._before_begin = admission.wait_resumed
-        self._core._admit = admission.check_vote
+        self._core.admit_with(admission.check_vote)
 
     @property
     def log_id(self) -> int | None:
@@ -44,17 +44,17 @@ class Custody:
     @property
     def used(self) -> bool:
         """Whether any actor has a committed state."""
-        return bool(self._core._states)
+        return bool(self._core.states)
 
     async def export(self) -> Stored:
         """Return the committed states and the history of this moment, once they are durable."""
-        stored = self._core._export()
+        stored = self._core.export()
         await self._participants._driver.sync()
         return stored
 
     async def add(self, stored: Stored) -> None:
         """Add states and history durably. Raises :class:`StorageError`."""
-        effects: Any = self._core._import(stored)  # the built-in logs accept checkpoint records anywhere
+        effects: Any = self._core.merge(stored)  # the built-in logs accept checkpoint records anywhere
         self._participants._driver.do(effects)
         await self._participants._driver.sync()
 
@@ -70,19 +70,19 @@ class Inventory:
 
     def actors(self) -> list[AddressableReference]:
         """Return the actors with a committed or prepared state."""
-        prepared = [actor for (actor, _), state in self._core._votes.items() if state is not None]
-        return [*self._core._states, *prepared]
+        prepared = [actor for (actor, _), state in self._core.votes.items() if state is not None]
+        return [*self._core.states, *prepared]
 
     def has_state(self, actor: AddressableReference) -> bool:
         """Return whether an actor has a committed state."""
-        return actor in self._core._states
+        return actor in self._core.states
 
     def possibly_manual(self, actors: Collection[AddressableReference]) -> list[AddressableReference]:
         """Return those of ``actors`` that, as far as the history shows, only manual transactions may have written."""
         if not actors:
             return []
-        applied, horizons = self._core._history.export()
-        known = (*applied, *self._core._votes)
+        applied, horizons = self._core.history.export()
+        known = (*applied, *self._core.votes)
         manual = {actor for actor, identity in known if not identity.log_id}
         has_pruned_manual = any(not log_id for _, log_id in horizons)
         if not manual and not has_pruned_manual:
@@ -92,7 +92,7 @@ class Inventory:
 
     def watch_votes(self, callback: Callable[[AddressableReference, TransactionId], None]) -> None:
         """Call ``callback`` before each vote. Not for participants in a :class:`Custody`, which uses the same hook."""
-        self._core._admit = callback
+        self._core.admit_with(callback)
 
     def start_task(self, task: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
         """Run a task until the participants close."""
@@ -108,17 +108,17 @@ class OfflineVoteLog(DiskVoteLog):
     def _check_usable(self) -> None:
         """Accept a log that is part of an unfinished move."""
 
-    def _core(self) -> ParticipantCore:
-        core = ParticipantCore(NodeId("offline"), ParticipantConfig(), {})
+    def _core(self) -> HostedCore:
+        core = HostedCore(NodeId("offline"), ParticipantConfig(), {})
         core.recover(self._votes.load(), 0.0)
         return core
 
     def copy_to(self, other: OfflineVoteLog, actors: Collection[AddressableReference]) -> None:
         """Add the states of ``actors`` to another log, with the history that detects duplicates of their commits."""
-        stored = self._core()._export()
+        stored = self._core().export()
         states = {actor: stored.states[actor] for actor in actors}
         applied = [name for name in stored.applied if name[0] in states]
-        other._votes.write(other._core()._import(Stored(states, (), applied, stored.horizons)).records)
+        other._votes.write(other._core().merge(Stored(states, (), applied, stored.horizons)).records)
         other.checkpoint()
 
     def discard(self, actors: Collection[AddressableReference]) -> None:
