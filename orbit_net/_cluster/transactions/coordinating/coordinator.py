@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
@@ -322,6 +323,20 @@ class _DispatchedCore(CoordinatorCore):
         return self._veto(identity, actor, reason, anyio.current_time(), retryable=retryable)
 
 
+@dataclass(slots=True, eq=False, repr=False)
+class CoordinatorInternals:
+    """The state that a :class:`TransactionCoordinator` shares with a node's other parts."""
+
+    driver: CoreDriver[DecisionRecord]
+    before_begin: Callable[[], Awaitable[None]]
+    """Waits until a transaction may begin. Always a checkpoint."""
+
+
+def coordinator_internals(coordinator: TransactionCoordinator) -> CoordinatorInternals:
+    """Return the private interface of a coordinator."""
+    return coordinator._orbit_internals  # noqa: SLF001 - of this module
+
+
 _ATTEMPTS: Final = 30.0
 """The default time limit for starting another attempt, in seconds."""
 
@@ -381,7 +396,7 @@ class TransactionCoordinator(Openable):
         self._latest_ms = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
         self._waiters: dict[TransactionId, OutcomeWaiter] = {}
-        self._before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
+        self._orbit_internals = CoordinatorInternals(self._driver, before_begin=anyio.lowlevel.checkpoint)
 
     # --- lifecycle -------------------------------------------------------------------------------
 
@@ -516,7 +531,7 @@ class TransactionCoordinator(Openable):
         transactions are already unfinished.
         """
         votes = None if timeout is None else duration("timeout", timeout)
-        await self._before_begin()
+        await self._orbit_internals.before_begin()
         self._check()
         number = self._core.next_number()
         log_id = self._core.log_id

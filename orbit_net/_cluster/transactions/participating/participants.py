@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
@@ -54,7 +54,7 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
@@ -92,6 +92,27 @@ class Admission(Protocol):
 
     def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
         """Check that the actor may vote here."""
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class ParticipantsInternals:
+    """The state and the private methods that :class:`DurableParticipants` shares with a node's other parts."""
+
+    core: HostedCore
+    driver: CoreDriver[VoteRecord]
+    log: VoteLog
+    needs_queries: Callable[[AddressableReference], bool]
+    """Returns whether a vote for an actor in text form depends on other nodes."""
+    verify_log: Callable[[], Awaitable[None]]
+    """Raises :class:`ConfigurationError` if another node reports that this node's states are in another folder."""
+    admission: Admission | None = None
+    is_on_replica: bool = False
+    """Whether several processes share the node's ID, so that none may keep states."""
+
+
+def participants_internals(participants: DurableParticipants) -> ParticipantsInternals:
+    """Return the private interface of a node's built-in participants."""
+    return participants._orbit_internals  # noqa: SLF001 - of this module
 
 
 class Reply:
@@ -224,8 +245,6 @@ class DurableParticipants(Openable):
         self._core.review_with(DeletionReview(), partial(_warn_of_converted_key, set()))
         self._sender = sender
         self._log = MemoryVoteLog() if log is None else log
-        self._admission: Admission | None = None
-        self._is_on_replica = False
         self._driver: CoreDriver[VoteRecord] = CoreDriver(
             "a set of participants",
             self._core,
@@ -240,6 +259,9 @@ class DurableParticipants(Openable):
         self._warned: set[TransactionId] = set()
         self._calls = Replies()
         self._failures = KeyedLogRateLimiter()
+        self._orbit_internals = ParticipantsInternals(
+            core, self._driver, self._log, needs_queries=self._needs_queries, verify_log=self._verify_log
+        )
 
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
         """Register the transaction logic (:class:`Behaviour`) of an actor type.
@@ -247,7 +269,7 @@ class DurableParticipants(Openable):
         Raises :class:`ConfigurationError` if the type is already registered, or if ``apply`` is ``async def``.
         """
         instance("actor_type", actor_type, str, optional=False)
-        if self._is_on_replica:
+        if self._orbit_internals.is_on_replica:
             raise ConfigurationError(
                 f"a node with shared_log cannot host {actor_type!r}: each process would have its own states. Register "
                 "it on a node with a directory, or use a PostgresParticipant"
@@ -273,7 +295,7 @@ class DurableParticipants(Openable):
         self._driver.do(self._core.recover(stored, anyio.current_time()))
         self._is_recovered = True
         directory = local_directory(self._log)
-        if directory is not None and self._admission is None:  # an OrbitNode verifies its log itself
+        if directory is not None and self._orbit_internals.admission is None:  # an OrbitNode verifies its log itself
             assert isinstance(self._log, DiskVoteLog)
             self._log_check.start(directory, self._log.log_id)
         _emit_recovered(self.node_id, stored.votes)
@@ -334,8 +356,9 @@ class DurableParticipants(Openable):
             raise ConfigurationError(
                 f"cannot read the state of {reference} before its log is open: enter the node with 'async with' first"
             )
-        if self._admission is not None:
-            self._admission.check_log()
+        admission = self._orbit_internals.admission
+        if admission is not None:
+            admission.check_log()
         if self._log_check.refusal is not None:
             raise TransactionRefused(self._log_check.refusal)
         return self._core.state(reference)
@@ -343,9 +366,10 @@ class DurableParticipants(Openable):
     @checkpoint_failures
     async def read(self, actor: AddressableReference) -> str:
         """Return an actor's committed state as JSON, once it is durable."""
-        if self._admission is not None:
-            await self._admission.wait_verified()
-            self._admission.check_read(actor)
+        admission = self._orbit_internals.admission
+        if admission is not None:
+            await admission.wait_verified()
+            admission.check_read(actor)
         self._check()
         if self._log_check.is_due(actor.addressable_type):
             await self._log_check.check(actor.addressable_type)
@@ -432,8 +456,9 @@ class DurableParticipants(Openable):
 
         It may be in another folder of this node, or on another node under another form of its key.
         """
-        if self._admission is not None and not self._admission.verified:
-            await self._admission.wait_verified()  # until then the directory names no nodes
+        admission = self._orbit_internals.admission
+        if admission is not None and not admission.verified:
+            await admission.wait_verified()  # until then the directory names no nodes
         if self._log_check.is_due(actor.addressable_type):
             self._check()
             await self._log_check.check(actor.addressable_type, timeout)
@@ -469,8 +494,9 @@ class DurableParticipants(Openable):
 
     async def _carry_out(self, actor: AddressableReference, order: Prepare | Commit | Abort) -> TransactionMessage:
         """Execute a request and wait for its response. Raises :class:`StorageError` if the log fails or closes."""
-        if self._admission is not None and not self._admission.verified:
-            await self._wait_verified(self._admission, actor, order)
+        admission = self._orbit_internals.admission
+        if admission is not None and not admission.verified:
+            await self._wait_verified(admission, actor, order)
         answers: list[TransactionMessage | None] = []
         done = anyio.Event()
 

@@ -1,10 +1,7 @@
 """Hooks that guard, list, export and import the two-phase commit state of a :class:`TransactionNode`.
 
-The hooks are in separate classes, so that they stay out of the public API. These classes therefore access private
-members of the node's coordinator, participants and log.
+The hooks are in separate classes, so that they stay out of the public API.
 """
-
-# ruff: noqa: SLF001
 
 from __future__ import annotations
 
@@ -12,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.feature_settings import ParticipantConfig
+from orbit_net._cluster.transactions.coordinating.coordinator import coordinator_internals
 from orbit_net._cluster.transactions.core.records import Stored
 from orbit_net._cluster.transactions.participating.hosted_core import HostedCore
+from orbit_net._cluster.transactions.participating.participants import participants_internals
 from orbit_net._cluster.transactions.storage.disk import DiskVoteLog, local_directory
 from orbit_net.model import NodeId
 
@@ -30,16 +29,16 @@ class Custody:
     """Puts the state of ``node`` under the control of ``admission``."""
 
     def __init__(self, node: TransactionNode, admission: Admission) -> None:
-        self._participants = node.participants
-        self._core = node.participants._core
-        node.participants._admission = admission
-        node.coordinator._before_begin = admission.wait_resumed
+        self._participants = participants_internals(node.participants)
+        self._core = self._participants.core
+        self._participants.admission = admission
+        coordinator_internals(node.coordinator).before_begin = admission.wait_resumed
         self._core.admit_with(admission.check_vote)
 
     @property
     def log_id(self) -> int | None:
         """The ID of the open vote log; None for a log in memory."""
-        return getattr(self._participants._log, "log_id", None)
+        return getattr(self._participants.log, "log_id", None)
 
     @property
     def used(self) -> bool:
@@ -49,24 +48,25 @@ class Custody:
     async def export(self) -> Stored:
         """Return the committed states and the history of this moment, once they are durable."""
         stored = self._core.export()
-        await self._participants._driver.sync()
+        await self._participants.driver.sync()
         return stored
 
     async def add(self, stored: Stored) -> None:
         """Add states and history durably. Raises :class:`StorageError`."""
         effects: Any = self._core.merge(stored)  # the built-in logs accept checkpoint records anywhere
-        self._participants._driver.do(effects)
-        await self._participants._driver.sync()
+        self._participants.driver.do(effects)
+        await self._participants.driver.sync()
 
 
 class Inventory:
     """The actors that have a state in ``participants``, for the check of their placement."""
 
     def __init__(self, participants: DurableParticipants) -> None:
-        self._core = participants._core
-        self._tasks = participants._driver.tasks
-        self.is_in_custody = participants._admission is not None
-        self.directory = local_directory(participants._log)
+        internals = participants_internals(participants)
+        self._core = internals.core
+        self._tasks = internals.driver.tasks
+        self.is_in_custody = internals.admission is not None
+        self.directory = local_directory(internals.log)
 
     def actors(self) -> list[AddressableReference]:
         """Return the actors with a committed or prepared state."""
@@ -118,12 +118,16 @@ class OfflineVoteLog(DiskVoteLog):
         stored = self._core().export()
         states = {actor: stored.states[actor] for actor in actors}
         applied = [name for name in stored.applied if name[0] in states]
-        other._votes.write(other._core().merge(Stored(states, (), applied, stored.horizons)).records)
-        other.checkpoint()
+        other.add(Stored(states, (), applied, stored.horizons))
+
+    def add(self, stored: Stored) -> None:
+        """Add states and history."""
+        self._votes.write(self._core().merge(stored).records)
+        self.checkpoint()
 
     def discard(self, actors: Collection[AddressableReference]) -> None:
         """Remove the states of ``actors``. Their history stays, so that a duplicate cannot create them again."""
         for actor in actors:
-            del self._votes._states[actor]
+            del self._votes._states[actor]  # noqa: SLF001 - no record removes a state
         if actors:
             self.checkpoint()

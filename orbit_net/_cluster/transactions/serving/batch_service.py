@@ -17,7 +17,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
-from orbit_net._cluster.transactions.participating.participants import DurableParticipants
+from orbit_net._cluster.transactions.participating.participants import DurableParticipants, participants_internals
 from orbit_net._cluster.transactions.sending.batch_client import next_frame
 from orbit_net._cluster.transactions.sending.response import result_of
 from orbit_net._cluster.transactions.serving.authorization import targets_of
@@ -203,8 +203,8 @@ class _Session:
         participants = calls.participants
         if not isinstance(participants, DurableParticipants) or not participants.serving:
             return False
-        admission = participants._admission  # noqa: SLF001 - same package
-        if admission is not None and not admission.verified:
+        internals = participants_internals(participants)
+        if internals.admission is not None and not internals.admission.verified:
             return False  # a call can wait for the verification
         try:
             message = calls.gate.read_at_once(caller, request.message, participants, calls.coordinator)
@@ -214,7 +214,7 @@ class _Session:
             return True
         if message is None or not orders or any(participants.find(actor) is None for actor in orders):
             return False
-        if isinstance(message, Prepare) and any(map(participants._needs_queries, orders)):  # noqa: SLF001
+        if isinstance(message, Prepare) and any(map(internals.needs_queries, orders)):
             return False
         _Request(self, request.number, message).ask(participants, orders, self._now)
         return True
