@@ -6,9 +6,10 @@
 - **Raft:** :class:`GrpcRaftTransport` carries the messages of :class:`RaftConsensus`, or of your own consensus code.
 - **Connection pool:** :class:`ConnectionPool` adds timeouts, retries and a circuit breaker (:class:`TransportConfig`).
 
-:doc:`docs/transports.md </transports>` builds an application on them, and
-:doc:`docs/migration/orbit-rs.md </migration/orbit-rs>` explains the differences from Rust. Other public modules export
-the same objects, except for :func:`convert_message_to_proto`, :class:`VoteRequest` and :class:`AppendEntriesRequest`.
+:doc:`docs/transports/tour.md </transports/tour>` builds an application on them, and
+:doc:`docs/transports/orbit-rs.md </transports/orbit-rs>` explains the differences from Rust. Other public modules
+export the same objects, except for :func:`convert_message_to_proto`, :class:`VoteRequest` and
+:class:`AppendEntriesRequest`.
 """
 
 from typing import TYPE_CHECKING

@@ -27,7 +27,7 @@ from support.txnet import account, bank, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
-PAGE = (Path(__file__).parents[2] / "docs" / "migration" / "orbit-rs.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "transports" / "orbit-rs.md").read_text("utf-8")
 ROWS = re.findall(r"^\| `([a-z]+)` \| (.+?) \| ([A-Z]+) \| (.*)\|$", PAGE, re.MULTILINE)
 EVENTS = {text: (logger, level, set(re.findall(r"`(\w+)`", fields))) for logger, text, level, fields in ROWS}
 STANDARD = {*logging.makeLogRecord({}).__dict__, "message", "asctime"}

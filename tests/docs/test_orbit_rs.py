@@ -21,13 +21,14 @@ from orbit_net.client import ConnectionPool
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.proto.orbit import shared as shared_proto
+from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, TransactionId, TransactionOperation
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGE = (DOCS / "migration" / "orbit-rs.md").read_text("utf-8")
-EXAMPLES = (DOCS / "examples" / "orbit-rs.md").read_text("utf-8")
+PAGE = (DOCS / "transports" / "orbit-rs.md").read_text("utf-8")
+EXAMPLES = (DOCS / "transports" / "orbit-rs-examples.md").read_text("utf-8")
 SNIPPET = re.compile(r"^```py ([a-z-]+)\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.DOTALL | re.MULTILINE)
 SNIPPETS = {name: (code, printed) for name, code, printed in SNIPPET.findall(EXAMPLES)}
 
@@ -157,7 +158,8 @@ def test_classes_named_on_the_orbit_rs_page_are_public():
     public = {name for module in modules for name in getattr(module, "__all__", ())}
     text = re.sub(r"^```.*?^```", "", PAGE, flags=re.DOTALL | re.MULTILINE)
     theirs = {word for row in text.splitlines() if row.startswith("| `") for word in words(row.split(" | ")[0])}
-    assert words(text) - theirs - public - set(dir(builtins)) == {"OrbitResult"}
+    rpcs = {path.rpartition("/")[2] for path in RaftConsensusBase().__mapping__()}
+    assert words(text) - theirs - public - rpcs - set(dir(builtins)) == {"OrbitResult"}
 
 
 def words(text):
@@ -175,7 +177,7 @@ def compiled(name, address=""):
     text, _ = SNIPPETS[name]
     text = text.replace('"0.0.0.0:50051"', '"127.0.0.1:0"')
     text = re.sub(r"http://\{node_id\.key\}:50051|http://node1:50051", f"http://{address}", text)
-    return compile(text, f"docs/examples/orbit-rs.md, {name}", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    return compile(text, f"orbit-rs-examples.md, {name}", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 
 
 async def run(code, variables):

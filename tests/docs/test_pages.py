@@ -33,7 +33,7 @@ RUNNER = re.compile(r"pytest\.mark\.(anyio|asyncio|trio)\b")
 OPENSSL = re.compile(r"^openssl req .*", re.MULTILINE)
 """The commands that create the certificates of the TLS example."""
 
-LOGGED = {"def authorize(": r".*reset is not allowed\n"}
+LOGGED = {"def authorize(": r".*reset is not allowed\n", "request_vote(": r".*not authenticated as default:b.*\n"}
 """The warnings of programs that contain a key. The others log nothing."""
 
 
@@ -48,7 +48,7 @@ def programs():
     """Yield a name, a program, and what it prints."""
     for page in PAGES:
         for number, (program, printed) in enumerate(PROGRAM.findall(page.read_text("utf-8")), 1):
-            yield f"{page.stem}-{number}", program, printed
+            yield f"{page.parent.name}-{page.stem}-{number}", program, printed
 
 
 def cases():
@@ -100,6 +100,26 @@ def test_relative_links_in_the_docs_point_to_existing_files():
         if "://" not in target and not (page.parent / target).exists()
     ]
     assert broken == []
+
+
+def test_pages_named_in_code_and_comments_exist():
+    sources = [
+        path for folder in ("docs", "orbit_net", "scripts", "tests") for path in (DOCS.parent / folder).rglob("*.py")
+    ]
+    texts = [path.read_text("utf-8") for path in [*sources, *DOCS.rglob("*.yaml")]]
+    named = {page for text in texts for page in re.findall(r"\bdocs/([\w/-]+\.md)", text)}
+    assert "transports/tour.md" in named
+    assert sorted(page for page in named if not (DOCS / page).exists()) == []
+
+
+@pytest.mark.parametrize("subject", ["streams", "health", "pool", "transactions", "raft"])
+def test_page_of_a_transport_opens_with_a_program_and_ends_with_its_faults_and_settings(subject):
+    opening, *sections = (DOCS / "transports" / f"{subject}.md").read_text("utf-8").split("\n## ")
+    [(program, printed)] = PROGRAM.findall(opening)
+    assert RUN in program
+    assert printed
+    titles = [section.partition("\n")[0] for section in sections]
+    assert titles[-2:] == ["What happens after a fault", "Settings and limits"]
 
 
 def test_programs_import_no_private_module():

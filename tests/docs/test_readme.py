@@ -103,8 +103,8 @@ def test_page_of_the_four_transports_runs_as_typed_from_a_pure_install(tmp_path,
     monkeypatch.delenv("PYTHONPATH", raising=False)
     monkeypatch.setenv("PATH", str(PROGRAMS), prepend=os.pathsep)
     monkeypatch.setenv("PIP_CONSTRAINT", (ROOT / "constraints.txt").as_uri())
-    assert "(docs/transports.md)" in README.partition("\n## ")[0]
-    page = (ROOT / "docs" / "transports.md").read_text("utf-8")
+    assert "(docs/transports/tour.md)" in README.partition("\n## ")[0]
+    page = (ROOT / "docs" / "transports" / "tour.md").read_text("utf-8")
     install, generate, call = re.findall(r"^```sh\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     [printed] = re.findall(r"^```text\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     project = copy_of_project(tmp_path / "project")

@@ -1,4 +1,4 @@
-# The counters on three pods. The procedure is in docs/operations/embedded-raft.md.
+# The counters on three pods. The procedure is in docs/transports/running-raft.md.
 
 apiVersion: v1
 kind: Service

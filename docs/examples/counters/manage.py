@@ -1,4 +1,4 @@
-"""The command line of the replicated counters. See docs/operations/embedded-raft.md."""
+"""The command line of the replicated counters. See docs/transports/running-raft.md."""
 
 import argparse
 from pathlib import Path

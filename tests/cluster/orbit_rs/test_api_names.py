@@ -147,7 +147,7 @@ def test_orbit_rs_module_defines_only_two_classes_and_reexports_the_rest():
 
 
 def test_every_name_in_the_orbit_rs_migration_guide_can_be_imported():
-    page = (Path(__file__).parents[3] / "docs" / "migration" / "orbit-rs.md").read_text("utf-8")
+    page = (Path(__file__).parents[3] / "docs" / "transports" / "orbit-rs.md").read_text("utf-8")
     rows = [line.split(" | ") for line in page.partition("## Names")[2].partition("\n## ")[0].splitlines()]
     names = {name for row in rows if len(row) == 3 for name in re.findall(r"`(\w+)", row[1])}
     assert "RaftConsensusStub" in names

@@ -29,7 +29,7 @@ from support.simulation.linearizability import Operation, is_linearizable
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("the page's commands need a shell")]
 
-PAGE = (counters_node.EXAMPLE.parents[1] / "operations" / "embedded-raft.md").read_text("utf-8")
+PAGE = (counters_node.EXAMPLE.parents[1] / "transports" / "running-raft.md").read_text("utf-8")
 NAMES = "abcde"
 RECOVERY = 40
 """Seconds for any one step: many elections and reconnections."""

@@ -1,4 +1,4 @@
-"""The programs and the SQL of docs/cluster/own-database.md, as the page has them."""
+"""The programs and the SQL of docs/transports/own-database.md, as the page has them."""
 
 import re
 import subprocess
@@ -19,9 +19,9 @@ from support.postgres_server import PASSWORD
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once, pytest.mark.posix("needs PostgreSQL")]
 
-GUIDE = (Path(__file__).parents[4] / "docs" / "cluster" / "own-database.md").read_text("utf-8")
+GUIDE = (Path(__file__).parents[4] / "docs" / "transports" / "own-database.md").read_text("utf-8")
 FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", GUIDE, re.DOTALL))
-SCHEMA, PRUNE, _, COMMITS = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
+SCHEMA, PRUNE, COMMITS, _ = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
 
 
 @pytest.fixture

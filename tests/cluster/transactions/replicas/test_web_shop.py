@@ -150,7 +150,7 @@ def test_no_order_is_partial_or_repeated_when_workers_are_killed(server, tmp_pat
 
 
 def test_service_of_the_guide_scales_from_one_worker_to_four_and_back(server, tmp_path):
-    guide = (DOCS / "cluster" / "shared-log.md").read_text("utf-8")
+    guide = (DOCS / "transports" / "shared-log.md").read_text("utf-8")
     shop_port, bank_port, *ports = free_ports(6)
     for name, program in re.findall(r"```py\n# (\S+)\n(.*?)```", guide, re.DOTALL):
         (tmp_path / name).write_text(program.replace("50051", str(shop_port)).replace("50052", str(bank_port)), "utf-8")
