@@ -9,26 +9,55 @@ from tempfile import TemporaryDirectory
 
 import anyio
 
-from orbit_net import orbit_rs as orbit
+from orbit_net.actors import OrbitConnectionService
+from orbit_net.client import ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
+from orbit_net.health import OrbitHealthService
+from orbit_net.model import (
+    AddressableReference,
+    AddressableReferenceConverter,
+    NodeCapabilities,
+    NodeId,
+    NodeInfo,
+    StringKey,
+)
 from orbit_net.proto.orbit.shared import HealthCheckRequest, InvocationRequestProto, MessageContentProto, MessageProto
-from orbit_net.raft import DurableStorage, KeyValueStore, RaftService, UserCommand
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+from orbit_net.raft import (
+    DurableStorage,
+    GrpcRaftTransport,
+    KeyValueStore,
+    RaftConfig,
+    RaftConsensus,
+    RaftService,
+    UserCommand,
+)
 from orbit_net.server import Server
-from orbit_net.transactions import TransactionNode
+from orbit_net.transactions import (
+    Abort,
+    Commit,
+    GrpcTransactionMessageSender,
+    Prepare,
+    TransactionId,
+    TransactionNode,
+    TransactionOperation,
+    Vote,
+    VoteKind,
+)
 
-NODES = [orbit.NodeId("a"), orbit.NodeId("b")]
-RAFT = orbit.RaftConfig(election_timeout=(1.0, 2.0))
-ANN = orbit.AddressableReference("Account", orbit.StringKey("ann"))
+NODES = [NodeId("a"), NodeId("b")]
+RAFT = RaftConfig(election_timeout=(1.0, 2.0))
+ANN = AddressableReference("Account", StringKey("ann"))
 
 
 class Account:
     """A participant of two-phase commit."""
 
-    def initial(self, actor: orbit.AddressableReference) -> int:
+    def initial(self, actor: AddressableReference) -> int:
         """Return the balance of a new account."""
         return 100
 
-    def apply(self, state: int, operation: orbit.TransactionOperation) -> int:
+    def apply(self, state: int, operation: TransactionOperation) -> int:
         """Return the balance after a debit."""
         return state - int(operation.operation_data)
 
@@ -41,53 +70,53 @@ async def echo(request: InvocationRequestProto) -> str:
 async def main() -> None:
     """Start the nodes, and use each transport once."""
     resolver = StaticNodeResolver([])
-    addresses: dict[orbit.NodeId, str] = {}
-    banks: dict[orbit.NodeId, TransactionNode] = {}
-    rafts: dict[orbit.NodeId, orbit.RaftConsensus] = {}
+    addresses: dict[NodeId, str] = {}
+    banks: dict[NodeId, TransactionNode] = {}
+    rafts: dict[NodeId, RaftConsensus] = {}
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())  # in production, Raft's log must outlive the process
         # Each node serves all four transports on one port.
         for node in NODES:
             storage = DurableStorage(f"{folder}/{node.key}")
-            raft = orbit.RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
+            raft = RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
             rafts[node] = await stack.enter_async_context(raft)
             bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver, strict_placement=True))
             bank.register("Account", Account())
-            streams, health = orbit.OrbitConnectionService(node, echo, strict_drain=True), orbit.OrbitHealthService()
+            streams, health = OrbitConnectionService(node, echo, strict_drain=True), OrbitHealthService()
             server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
             [addresses[node]] = await server.listen("127.0.0.1:0")
             host, _, port = addresses[node].rpartition(":")
-            resolver.add(orbit.NodeInfo(node, host, int(port), orbit.NodeCapabilities(("Account",))))
+            resolver.add(NodeInfo(node, host, int(port), NodeCapabilities(("Account",))))
 
-        pool = await stack.enter_async_context(orbit.ConnectionPool(orbit.TransportConfig()))
+        pool = await stack.enter_async_context(ConnectionPool(TransportConfig()))
         connection = await pool.get_connection(addresses[NODES[1]])
 
         # Streaming: actor invocations and their responses share one bidirectional stream.
-        reference = orbit.AddressableReferenceConverter.to_proto(ANN)
+        reference = AddressableReferenceConverter.to_proto(ANN)
         request = InvocationRequestProto(reference=reference, method="echo", arguments='["hello"]')
         message = MessageProto(message_id=1, content=MessageContentProto(invocation_request=request))
-        replies = [reply.content async for reply in orbit.ConnectionServiceStub(connection).open_stream([message])]
+        replies = [reply.content async for reply in ConnectionServiceStub(connection).open_stream([message])]
         results = [reply.invocation_response for reply in replies if reply and reply.invocation_response]
         if len(results) != 1:
             raise RuntimeError(f"expected one result, got {replies}")
         print("streaming:", results[0].value)
 
         # Health: this call reuses the pooled connection.
-        checked = await orbit.HealthServiceStub(connection).check(HealthCheckRequest(service="orbit"))
+        checked = await HealthServiceStub(connection).check(HealthCheckRequest(service="orbit"))
         print("health:", checked.status.name)
         stats = await pool.get_stats()
         print("pool:", stats.total_requests, "requests on", stats.total_connections, "connection")
 
         # Transactions: the sender finds the account's node, and retries after a network error.
-        sender: orbit.GrpcTransactionMessageSender = banks[NODES[0]].sender
-        transaction = orbit.TransactionId.new(NODES[0])
-        debit = orbit.TransactionOperation("op-1", ANN, "debit", 30)
-        decision: orbit.Commit | orbit.Abort = orbit.Abort(transaction, "the account did not vote yes")
+        sender: GrpcTransactionMessageSender = banks[NODES[0]].sender
+        transaction = TransactionId.new(NODES[0])
+        debit = TransactionOperation("op-1", ANN, "debit", 30)
+        decision: Commit | Abort = Abort(transaction, "the account did not vote yes")
         try:
-            vote = await sender.send_message(ANN, orbit.Prepare(transaction, (debit,)))
+            vote = await sender.send_message(ANN, Prepare(transaction, (debit,)))
             print("transaction: Prepare ->", type(vote).__name__)
-            if isinstance(vote, orbit.Vote) and vote.vote.kind is orbit.VoteKind.YES:
-                decision = orbit.Commit(transaction)
+            if isinstance(vote, Vote) and vote.vote.kind is VoteKind.YES:
+                decision = Commit(transaction)
         finally:  # the account stays locked until it gets the decision
             response = await sender.send_message(ANN, decision)
         print("transaction:", type(decision).__name__, "->", type(response).__name__)
@@ -96,7 +125,7 @@ async def main() -> None:
         watchers = await stack.enter_async_context(anyio.create_task_group())
         stack.callback(watchers.cancel_scope.cancel)
         for node, raft in rafts.items():
-            await raft.start(orbit.GrpcRaftTransport(node, addresses))
+            await raft.start(GrpcRaftTransport(node, addresses))
             watchers.start_soon(raft.wait_stopped)  # raises if Raft fails
         leader = await rafts[NODES[0]].wait_leader()
         await rafts[leader].propose(UserCommand("hello"))

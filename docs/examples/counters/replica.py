@@ -9,7 +9,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import anyio
-from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from database import Database, batches
@@ -29,6 +28,7 @@ from orbit_net.raft import (
 )
 from orbit_net.security import ClusterSecurity
 from orbit_net.server import Server
+from orbit_net.status import Status
 
 CONFIG = RaftConfig(forward=True, election_timeout=(1, 2), heartbeat_interval=0.1)
 CATCH_UP = 600  # seconds for a new node to copy the state

@@ -7,9 +7,10 @@ import anyio
 
 from generated.greeter import Hello, Reply
 from generated.greeter.services import GreeterBase, GreeterStub
-from orbit_net.client import Channel, TlsConfig
+from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
+from orbit_net.net import TlsConfig
 from orbit_net.server import Server
 
 USERS = {"6f1c": "Ada"}

@@ -11,15 +11,23 @@ import anyio
 
 from generated.placement import ClaimRequest
 from generated.placement.services import RegistryBase, RegistryStub
-from orbit_net import orbit_rs as orbit
 from orbit_net.client import Channel
+from orbit_net.model import AddressableReference, AddressableReferenceConverter, NodeId, NodeIdConverter, StringKey
 from orbit_net.proto.orbit.shared import NodeIdProto
-from orbit_net.raft import DurableStorage, RaftCommand, RaftService, UserCommand
+from orbit_net.raft import (
+    DurableStorage,
+    GrpcRaftTransport,
+    RaftCommand,
+    RaftConfig,
+    RaftConsensus,
+    RaftService,
+    UserCommand,
+)
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
 
-NODES = [orbit.NodeId("a"), orbit.NodeId("b"), orbit.NodeId("c")]
-RAFT = orbit.RaftConfig(election_timeout=(1.0, 2.0))
+NODES = [NodeId("a"), NodeId("b"), NodeId("c")]
+RAFT = RaftConfig(election_timeout=(1.0, 2.0))
 
 
 class Owners:
@@ -48,7 +56,7 @@ class Owners:
 class Registry(RegistryBase):
     """The service in front of the state machine. Only the leader can answer."""
 
-    def __init__(self, raft: orbit.RaftConsensus) -> None:
+    def __init__(self, raft: RaftConsensus) -> None:
         self.raft = raft
 
     async def claim(self, request: ClaimRequest) -> NodeIdProto:
@@ -62,31 +70,31 @@ class Registry(RegistryBase):
 
 async def main() -> None:
     """Start the nodes, and let two of them claim the same actor."""
-    addresses: dict[orbit.NodeId, str] = {}
-    rafts: dict[orbit.NodeId, orbit.RaftConsensus] = {}
+    addresses: dict[NodeId, str] = {}
+    rafts: dict[NodeId, RaftConsensus] = {}
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())  # in production, Raft's log must outlive the process
         for node in NODES:
             storage = DurableStorage(f"{folder}/{node.key}")
-            raft = orbit.RaftConsensus(node, NODES, RAFT, state_machine=Owners(), storage=storage)
+            raft = RaftConsensus(node, NODES, RAFT, state_machine=Owners(), storage=storage)
             rafts[node] = await stack.enter_async_context(raft)
             server = await stack.enter_async_context(Server([Registry(raft), RaftService(raft)]))
             [addresses[node]] = await server.listen("127.0.0.1:0")
         watchers = await stack.enter_async_context(anyio.create_task_group())
         stack.callback(watchers.cancel_scope.cancel)
         for node, raft in rafts.items():
-            await raft.start(orbit.GrpcRaftTransport(node, addresses))
+            await raft.start(GrpcRaftTransport(node, addresses))
             watchers.start_soon(raft.wait_stopped)  # raises if Raft fails
         leader = await rafts[NODES[0]].wait_leader()
 
         registry = RegistryStub(await stack.enter_async_context(Channel(addresses[leader])))
         for node, name in [(NODES[0], "ann"), (NODES[1], "ann"), (NODES[1], "bob")]:
-            actor = orbit.AddressableReference("Account", orbit.StringKey(name))
+            actor = AddressableReference("Account", StringKey(name))
             # The converters' messages fit the fields of the generated class.
             request = ClaimRequest(
-                actor=orbit.AddressableReferenceConverter.to_proto(actor), node=orbit.NodeIdConverter.to_proto(node)
+                actor=AddressableReferenceConverter.to_proto(actor), node=NodeIdConverter.to_proto(node)
             )
-            owner = orbit.NodeIdConverter.from_proto(await registry.claim(request))
+            owner = NodeIdConverter.from_proto(await registry.claim(request))
             print(f"{node.key} claims {name}: the owner is {owner.key}")
 
 

@@ -7,9 +7,9 @@ and the certificate and key of this node, such as shop.crt and shop.key.
 import os
 from pathlib import Path
 
-from orbit_net.client import TlsConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_net.net import TlsConfig
 from orbit_net.security import ClusterSecurity
 
 SHOP, BANK = NodeId("shop"), NodeId("bank")
