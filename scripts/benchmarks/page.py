@@ -682,14 +682,21 @@ _HEADLINE = (
 
 
 def readme(data: Mapping[str, Any], text: str) -> str:
-    """Return the README ``text`` with a new first table under its heading "Performance"."""
+    """Return the README ``text`` with a new first table under its heading "Performance".
+
+    The table has only the rows from one run: the one that measured the four transports.
+    """
+    later = data.get("later", {})
     rows = []
     for title, name, peer, column in _HEADLINE:
+        if later.get(name) != later.get("transports"):
+            continue
         cell = _text(TABLES[name][2][column], data["sections"].get(name, {}), peer)
         if pair := re.match(r"([\d.]+)/([\d.]+)×", cell):
             rows.append([title, *(f"{float(ratio) * 100:.0f} %" for ratio in pair.groups())])
     table = _table(["CPU time, where grpcio's is 100 %", "Client", "Server"], rows)
-    machines = dict.fromkeys(data.get("later", {}).get(name, data)["machine"] for _, name, _, _ in _HEADLINE)
-    caption = f"\nMeasured by `make bench` on {', and in part on '.join(machines)}.\n"
+    run = later.get("transports", data)
+    release = run["versions"].partition(",")[0]
+    caption = f"\nMeasured by `make bench` in one run of {release}, on {run['machine']}.\n"
     before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+\nMeasured by .*\n", text)
     return before + table + caption + after

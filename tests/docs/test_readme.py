@@ -26,6 +26,7 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sysconfig.get_path("scripts"))
 README = (ROOT / "README.md").read_text("utf-8")
 [INSTALL] = re.findall(r"^pip install .*$", README, re.MULTILINE)
+COMMANDS = re.findall(r"^```sh\n(.*?)^```", README, re.DOTALL | re.MULTILINE)
 [GIT_REQUIREMENT] = re.findall(r"`('[^']* @ git\+[^']*')`", (ROOT / "docs" / "index.md").read_text("utf-8"))
 
 
@@ -80,7 +81,7 @@ def test_readme_first_commands_run_as_typed_on_debians_python(tmp_path, monkeypa
     monkeypatch.setenv("PIP_CONSTRAINT", (ROOT / "constraints.txt").as_uri())
     project = copy_of_project(tmp_path)
     shutil.copytree(ROOT / "docs" / "examples", project / "docs" / "examples")
-    commands = README.partition("```sh\n")[2].partition("\nmake ")[0]
+    [commands] = [block for block in COMMANDS if INSTALL in block]
     assert "transports.py" in commands
     run(["sh", "-ec", commands], project)
 
@@ -151,6 +152,11 @@ def test_wallet_keeps_its_balance_when_the_node_is_killed(tmp_path):
                 assert json.loads(subprocess.check_output(backup, cwd=tmp_path, timeout=HANG))["actors"] == 2
             finally:
                 node.kill()
+
+
+def test_readme_opens_with_its_set_up_commands_and_has_the_documentation_before_the_figures():
+    assert COMMANDS[:2] == ["make demo\n", "make gen && make test\n"]
+    assert README.index("## Documentation") < README.index("## Performance")
 
 
 def test_docs_and_code_never_recommend_installing_the_package_from_pypi():

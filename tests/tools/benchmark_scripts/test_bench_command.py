@@ -71,4 +71,7 @@ def test_section_from_another_machine_is_attributed_to_it(root, monkeypatch):
     page = (root / PAGE).read_text("utf-8")
     assert f"under Linux on {stored['machine']}" in page
     assert "measured *Blocking clients and handlers*.\nIt was on today, on 8 cores, with v1." in page
-    assert ", and in part on 8 cores." in (root / "README.md").read_text("utf-8")
+    readme = (root / "README.md").read_text("utf-8")
+    assert "|Actor invocation on a stream|" in readme
+    assert "|Blocking call from one thread|" not in readme
+    assert "8 cores" not in readme

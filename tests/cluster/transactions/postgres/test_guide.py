@@ -1,5 +1,6 @@
-"""The programs and the SQL of docs/transports/own-database.md, as the page has them."""
+"""The programs and the SQL of docs/transports/own-database.md, and the README's transaction, as the pages have them."""
 
+import ast
 import re
 import subprocess
 import sys
@@ -11,10 +12,11 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
+from orbit_net import directory, model, server, transactions
 from orbit_net.errors import TransactionAborted, TransactionRefused
 from orbit_net.transactions import Commit, TransactionOperation, TransactionVote, VoteKind
 from support.etcd_server import free_ports
-from support.postgres_bank import ANN, BOB, PREPARED, WAITING, account, manual_id, nodes, order, prepare
+from support.postgres_bank import ANN, BOB, PREPARED, WAITING, Bank, account, manual_id, nodes, order, prepare
 from support.postgres_server import PASSWORD
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once, pytest.mark.posix("needs PostgreSQL")]
@@ -55,6 +57,26 @@ async def test_programs_commit(bank, tmp_path, monkeypatch, program, printed):
             stack.callback(process.kill)
         assert process.stdout.readline() == f"{printed}\n"
         assert await bank.balances() == {"ann": 70}
+
+
+async def test_transaction_of_the_readme_changes_both_databases_or_neither(bank, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    savings, [port] = Bank(bank.server), free_ports(1)
+    readme = (Path(__file__).parents[4] / "README.md").read_text("utf-8")
+    [source] = re.findall(r"```py\n(.*?)```", readme, re.DOTALL)
+    source = source.replace("postgresql://app@db1/checking", bank.url)
+    source = source.replace("postgresql://app@db2/savings", savings.url).replace("50051", str(port))
+    code = compile(source, "README.md", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    names = {
+        name: getattr(module, name) for module in (directory, model, server, transactions) for name in module.__all__
+    }
+
+    await eval(code, names)
+    assert [(await each.balances())["ann"] for each in (bank, savings)] == [70, 130]
+    savings.sql("ALTER TABLE accounts ADD CHECK (amount <= 130)")
+    with pytest.raises(TransactionAborted):
+        await eval(code, names)
+    assert [(await each.balances())["ann"] for each in (bank, savings)] == [70, 130]
 
 
 @pytest.fixture
