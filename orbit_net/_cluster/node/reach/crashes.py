@@ -9,6 +9,20 @@ A peer that has crashed twice is on *probation* after its restart: it gets no ac
 
 A probation lasts twice the peer's longest uptime between crashes, but at least 60 s and at most 600 s. For example, a
 peer crashes, runs for 45 s, and crashes again. Its probation ends once it has stayed up for 90 s.
+
+The probation must outlast the next crash, even one that the actors cause.
+
+An outage of the directory ends all registrations, although no node has crashed. So a peer that has lost its own lease
+counts no crashes until it has held a new lease for one lease period. It also clears the crashes of a node that was
+steady while its lease ran out. With the key space as the directory, it clears those of a node that reports that it
+cannot connect, because the leader may be behind the same firewall.
+
+Each peer keeps its crash counts only in memory, and loses them when it restarts. A restarted peer may therefore give
+actors to the crashing node again, in two ways:
+
+- The peer may place new actors on that node.
+- With rebalancing, the peer may hand some of its running actors to the crashing node when that node rejoins. This does
+  little harm: the peer has itself just restarted, so it runs few actors.
 """
 
 from __future__ import annotations

@@ -11,6 +11,10 @@ this node was running normally. It also matters at which stage the connection ha
   The peer can still send that report, over a connection that it opens itself. For example, the peer may be healthy, but
   behind a proxy that accepts incoming connections and fails to forward them.
 - Wrong credentials count, because slowness cannot cause them.
+
+A name that does not resolve and a different node at the peer's address count too. A slow or rejected call does not. A
+node was running normally, or *steady*, if its timers fired on time and its server rejected no connections during the
+whole attempt.
 """
 
 from __future__ import annotations

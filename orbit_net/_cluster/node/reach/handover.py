@@ -6,6 +6,25 @@ actor away. So an actor has one activation at a time, even if the peers are wron
 The node also keeps new actors from being placed on it. Its registration in the directory lists the actor types that it
 hosts, and it removes from that list each type that a peer can host. This works with peers of every release, because all
 of them read that list.
+
+A Raft leader first transfers the leadership, preferably to a voter that has reported the fault.
+
+Calls to the withdrawn node may still be stuck on a peer's link, the stream that carries its actor messages. A peer
+keeps its calls to each actor in order, so new calls would wait behind the stuck ones even after the actor has moved.
+The peer therefore closes the link once all of these hold:
+
+- The node has reported that it has withdrawn.
+- The peer cannot connect to the node.
+- The peer's last check got no response, even over an established connection.
+
+Suppose that a peer assigns a new actor to the unreachable node in the directory, and then fails to deliver the first
+call. The node now owns an actor that it has never heard of, and no other node may run that actor.
+
+To free such actors, the unreachable node lists the actors that the directory assigns to it. It releases each one that
+it is neither running nor activating.
+
+The node does so for as long as even one judge reports that it cannot connect. No majority is needed here, because
+releasing these actors disturbs no running actor.
 """
 
 from __future__ import annotations

@@ -1,4 +1,14 @@
-"""Checks whether this node can connect to one peer, and fetches that peer's report on the opposite direction."""
+"""Checks whether this node can connect to one peer, and fetches that peer's report on the opposite direction.
+
+A node regularly calls ``GetConnectionInfo`` on the peer, over a connection that it keeps for this purpose.
+
+A node also opens and closes a new TCP connection to each peer, in two cases:
+
+- Every 20 s. This detects a firewall that blocks only new connections, which the calls over the established connection
+  cannot show. This interval, a lease and the timeouts add up to less than a minute.
+- After a ``GetConnectionInfo`` call has got no response. If the TCP connection fails too, the peer's address is
+  unreachable. If TCP connects, the peer's process may just be slow.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,32 @@
 
 Handing the actors over is called *withdrawing*, and hosting actors again is called *returning*. A withdrawn node keeps
 running. This module performs no I/O, and reads no clock.
+
+A node withdraws if all three of these conditions have held for a whole lease period:
+
+- Enough peers report the fault. More than half of its judges or of its fellow voters, and at least two, report that
+  they cannot connect to this node. If only callers report that, they must be more than half of all peers: a node of 0.6
+  always looks like a caller. Hosts that have never reached this node may be separated from it by design, so they must
+  also outnumber the idle peers that can connect.
+- A peer can take over. It is a fellow voter or host that has not withdrawn, and this node can connect to it. So a node
+  that is cut off in both directions does not withdraw. Nor does any node when the ports of all nodes are blocked.
+- This node is steady. Its timers are on time, and its server rejects no connections. Without this condition, a stalled
+  node with a full accept queue would conclude that its port is blocked.
+
+A node's *judges* are the peers that need it, and whose report it has fetched within the last lease. Voters count even
+without a lease, because the unreachable node may be their leader. In that case all followers lose their leases, which
+only the leader can renew, but their reports are still needed.
+
+Just after a partition has healed, peers still report the failures from the partition. Those failures must not cause a
+withdrawal. So a peer's report counts only from the moment that this node could connect to that peer again.
+
+A withdrawn node *returns*, and hosts actors again, when at least as many peers report successful connections as report
+failures. That must hold for one lease period, or for longer after repeated withdrawals, because each move of actors
+costs calls.
+
+It is not enough that the reports of failure have lost their majority. Suppose that C has withdrawn because A and B
+cannot connect to it. A then restarts, and for a while reports nothing. Only B still reports a failure, yet C is as
+unreachable as before. With one report of failure and none of success, C stays withdrawn.
 """
 
 from __future__ import annotations
