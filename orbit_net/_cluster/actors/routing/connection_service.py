@@ -113,8 +113,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         node_id: This node's ID.
         invoke: Runs one invocation. A plain function runs on the event loop, so it must not block.
         max_in_flight: Maximum concurrent invocations per stream. Beyond it, reading pauses (backpressure).
-        max_message: Maximum bytes of the arguments and of the result. The default is below gRPC's usual 4 MiB, since an
-            oversized message would end the whole stream.
+        max_message: Maximum bytes of a result; a request may have 64 KiB more. The default is below gRPC's usual 4 MiB,
+            since an oversized message would end the whole stream.
         max_unanswered: Memory limit in bytes for the unanswered invocations of all peers together. Results that wait
             for their reader are counted separately.
         security: Authenticates nodes and authorizes invocations.
