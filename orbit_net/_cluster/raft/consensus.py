@@ -425,6 +425,7 @@ class RaftConsensus(Openable):
         A read of the state machine directly afterwards is linearizable (ReadIndex, thesis §6.4). Raises
         :class:`NotLeader`, or :class:`OutcomeUnknown` after ``timeout`` seconds. With ``RaftConfig(forward=True)``, it
         works on any member, and so does not show that this node is the leader, unless this call has ``forward=False``.
+        If the storage fails during the wait, it raises that :class:`StorageError`.
         """
         driver = self._running()
         if forward and self._forwarder is not None:
@@ -576,8 +577,9 @@ class RaftConsensus(Openable):
             )
         except OutcomeUnknown as error:
             raise OutcomeUnknown(
-                f"{error}: {node_id} has not caught up, and stays a learner. Check that it runs at {address}, and call "
-                "add_node() again, with a longer timeout for a large state; or call remove_node()"
+                f"{error}: {node_id} has not caught up, and stays a learner. Check that it runs at {address} under "
+                "this ID, and see this node's log. Call add_node() again, with a longer timeout for a large state; or "
+                "call remove_node()"
             ) from error.__cause__
         if name in eligibility.logless:
             raise ProposalDropped(f"{node_id} persists no log, so it cannot be a voter and stays a learner")

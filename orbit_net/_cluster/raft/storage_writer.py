@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING
@@ -90,6 +91,9 @@ def as_storage_error(storage: Storage, error: BaseException) -> StorageError:
     reraise_fatal(error)
     if isinstance(error, StorageError):
         return error
-    broken = StorageError(f"{storage!r} failed with {type(error).__name__}. Fix the cause, then restart the node")
+    cause = type(error).__name__  # the text of a program's error may have a secret
+    if isinstance(error, OSError) and isinstance(error.errno, int):
+        cause = f"{cause}: {os.strerror(error.errno)}"
+    broken = StorageError(f"{storage!r} failed with {cause}. Fix the cause, then restart the node")
     broken.__cause__ = error
     return broken

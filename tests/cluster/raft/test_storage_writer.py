@@ -1,11 +1,13 @@
 """StorageWriter: order of inline and threaded writes, failure and cancellation."""
 
+import errno
+import os
 import threading
 
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.storage_writer import StorageWriter
+from orbit_net._cluster.raft.storage_writer import StorageWriter, as_storage_error
 from orbit_net.errors import StorageError
 from support.settle import turns, until
 from support.timeouts import HANG
@@ -111,3 +113,9 @@ async def test_cancelled_storage_writer_finishes_only_the_current_write(order):
         assert order == []
         go_on.set()
     assert order == ["write", "turn"]
+
+
+async def test_error_of_an_own_storage_has_the_systems_text_but_not_the_programs():
+    error = as_storage_error("storage", OSError(errno.ENOSPC, "password=secret"))
+    assert os.strerror(errno.ENOSPC) in str(error)
+    assert "secret" not in str(error)
