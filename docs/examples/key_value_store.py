@@ -49,7 +49,7 @@ class Node:
 
     async def stop(self) -> None:
         """Hand over the leadership, so that the others wait for no election timeout, and close."""
-        with suppress(RaftError):  # this node is a follower, or no other voter is up
+        with suppress(RaftError):  # this node is a follower, or no successor responds
             await self.consensus.transfer_leadership()
         self.scope.cancel()
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net.errors import OutcomeUnknown
+from orbit_net.errors import OutcomeUnknown, RaftError
 from orbit_net.raft import AppendEntriesResponse, KeyValueStore, ReplicatedKeyValue, UserCommand
 from support.raft_in_memory import CONFIG, A, B, C, ForwardingTransport, eventually, memory_cluster
 from support.timeouts import HANG
@@ -83,6 +83,15 @@ async def test_lock_outlasts_an_election_and_ends_before_another_node_takes_it(r
         await eventually(lambda: len(events) == 3)
         assert events == [1, "lost", 2]
         tasks.cancel_scope.cancel()
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_lock_fails_instead_of_waiting_on_a_node_that_has_stopped(recipes):
+    async with memory_cluster((), config=FORWARDING, transport=ForwardingTransport) as cluster:
+        leader = await start(cluster, KeyValueStore)
+        cluster.disks[leader.node_id].full = True
+        with anyio.fail_after(recipes.LEASE), pytest.raises(RaftError, match="has stopped"):
+            await recipes.acquire(ReplicatedKeyValue(leader, cluster.machines[leader.node_id]), "reports", "ada")
 
 
 @pytest.mark.usefixtures("virtual_time")

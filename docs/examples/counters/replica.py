@@ -14,7 +14,7 @@ from grpclib.exceptions import GRPCError
 from database import Database, batches
 from generated.counters import Change, Cluster, Count, Key, Member, Nothing
 from generated.counters.services import AdminBase, CountersBase
-from orbit_net.errors import ConfigurationError, RaftError
+from orbit_net.errors import ConfigurationError, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.net import TlsConfig
 from orbit_net.raft import (
@@ -55,7 +55,7 @@ def as_status() -> Generator[None]:
     """Turn Raft's errors into gRPC statuses."""
     try:
         yield
-    except RaftError as error:  # also OutcomeUnknown: the ID makes a retry safe
+    except (RaftError, StorageError) as error:  # also OutcomeUnknown: the ID makes a retry safe
         raise GRPCError(Status.UNAVAILABLE, str(error)) from error
     except ConfigurationError as error:
         raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
@@ -140,7 +140,7 @@ async def stop_on_signal(raft: RaftConsensus, server: Server) -> None:
     """Hand over the leadership before the drain, so that the other nodes wait for no election."""
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         await anext(signals)
-    with suppress(RaftError):  # this node is a follower, or no other voter is up
+    with suppress(RaftError):  # this node is a follower, or no successor responds
         await raft.transfer_leadership()
     await server.drain(GRACE)
 
