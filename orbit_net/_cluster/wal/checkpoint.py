@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
-from weakref import finalize
 
 from orbit_net._cluster.wal.batch import HEAD_BYTES, BrokenBatch, pack_batch, read_batch, whole_size
 from orbit_net._cluster.wal.files import with_remedy
@@ -56,45 +55,23 @@ class StoredCheckpoint:
     has replaced this one.
     """
 
-    def __init__(
-        self,
-        open_file: Callable[[], OpenFile],
-        info: CheckpointInfo,
-        seed: int,
-        path: Path,
-        *,
-        kept: OpenFile | None = None,
-    ) -> None:
+    def __init__(self, open_file: Callable[[], OpenFile], info: CheckpointInfo, seed: int, path: Path) -> None:
         self._open = open_file
         self._info = info
         self._seed = seed
         self._path = path
-        self._kept = kept
-
-    def kept_open(self) -> StoredCheckpoint:
-        """Return a copy that stays readable after the checkpoint is replaced, because it keeps the file open."""
-        if self._kept is not None:
-            return self
-        file = self._opened()
-        kept = StoredCheckpoint(self._open, self._info, self._seed, self._path, kept=file)
-        finalize(kept, file.close)
-        return kept
-
-    def _opened(self) -> OpenFile:
-        try:
-            return self._open()
-        except OSError as error:
-            raise StorageError(f"{self._path} no longer exists: {error}") from error
 
     def __iter__(self) -> Iterator[bytes]:
-        file = self._kept or self._opened()
+        try:
+            file = self._open()
+        except OSError as error:
+            raise StorageError(f"{self._path} no longer exists: {error}") from error
         try:
             yield from _read(file, self._info, self._seed, self._path)
         except OSError as error:
             raise StorageError(f"{self._path} cannot be read: {with_remedy(error)}") from error
         finally:
-            if file is not self._kept:
-                file.close()
+            file.close()
 
     def __repr__(self) -> str:
         return f"<StoredCheckpoint {self._path}, {self._info.size} bytes>"

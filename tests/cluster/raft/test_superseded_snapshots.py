@@ -2,7 +2,7 @@
 
 import json
 import threading
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from math import inf
 
@@ -212,31 +212,3 @@ async def test_leaders_snapshot_is_written_after_a_local_one_that_the_storage_ha
         send_snapshot(follower)
         await catch_up(follower, machine)
     await assert_restarts_with_every_command(storage)
-
-
-def store_snapshot(storage, index):
-    """Compact a leader's storage, and return the message that sends its snapshot."""
-    state = json.dumps(list(range(1, index + 1))).encode()
-    storage.compact(Snapshot(index, 1, Membership.of(map(str, [A, B, C])), (state,)), index)
-    return InstallSnapshot(1, str(A), str(C), storage.snapshot)
-
-
-@pytest.mark.parametrize("is_replaced_first", [False, True])
-async def test_follower_in_the_leaders_process_survives_the_leaders_next_snapshot(
-    is_replaced_first, open_storage, tmp_path_factory, caplog
-):
-    machine = Ledger()
-    with closing(DurableStorage(tmp_path_factory.mktemp("leader"))) as leaders:
-        leaders.load()
-        async with following(machine, open_storage()) as follower:
-            older = store_snapshot(leaders, OWN)
-            if not is_replaced_first:
-                follower.receive(older)
-            newer = store_snapshot(leaders, LEADERS)
-            if is_replaced_first:
-                follower.receive(older)
-            else:
-                await until(lambda: machine.items == list(range(1, OWN + 1)))
-            follower.receive(newer)
-            await until(lambda: len(machine.items) == LEADERS)
-    assert not warnings_of(caplog)

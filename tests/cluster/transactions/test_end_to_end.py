@@ -4,6 +4,7 @@ import re
 import time
 from contextlib import suppress
 from dataclasses import replace
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -437,6 +438,14 @@ async def test_participant_stays_in_doubt_and_warns_if_the_coordinator_is_unknow
         await until(lambda: cluster.nodes["a"].participants._core._timers[0][2].delay >= 0.16)
         assert [record.levelname for record in caplog.records if "NodeNotFound" in record.message] == ["WARNING"]
         assert cluster.nodes["a"].participants.in_doubt == 1
+
+
+async def test_registering_a_behaviour_does_not_call_the_programs_find():
+    async with bank("a") as cluster:
+        node, found = cluster.nodes["a"], []
+        node.participants.find = found.append
+        node.register("Ledger", SimpleNamespace(initial=dict, apply=lambda state, operation: state))
+        assert not found
 
 
 async def test_transaction_node_misuse_and_invalid_settings_are_rejected():

@@ -144,7 +144,7 @@ class TransactionFeature(Feature):
 
     def _actors_of(self, identity: TransactionId) -> list[AddressableReference]:
         actors = [one.reference for one in self.node.participants.knowing(identity)]
-        databases = self.node._recovery.databases  # noqa: SLF001 - not public
+        databases = self.node._branch_recovery.databases  # noqa: SLF001 - not public
         return actors if databases is None else actors + databases.actors_of(identity)
 
     def _coordinated(self, now: float) -> list[OpenTransactionReport]:

@@ -25,7 +25,6 @@ from orbit_net._cluster.raft.storage.encoding import (
 from orbit_net._cluster.raft.storage.format1 import find_originals, is_format1, read_format1
 from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import Recovered
-from orbit_net._cluster.raft.storage.stored_data import StoredData
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.directory import LogDirectory
 from orbit_net._cluster.wal.files import CustomSyncFiles, with_remedy
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from orbit_net._cluster.wal import Files
+    from orbit_net._cluster.wal import Files, StoredCheckpoint
 
 
 _logger: Final = logging.getLogger("orbit_net.raft")
@@ -197,7 +196,7 @@ class DurableStorage:
             pass
         stored = self._log.stored_checkpoint
         assert stored is not None
-        return Snapshot(fields["index"], fields["term"], membership, StoredData(stored))
+        return Snapshot(fields["index"], fields["term"], membership, _StoredData(stored))
 
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
         """Write Raft's term and vote, a snapshot and log entries to disk, and return once they are durable.
@@ -232,7 +231,7 @@ class DurableStorage:
         stored = self._log.checkpoint(self._pieces(snapshot), first=first)
         with self._switch:
             if stored is not None and snapshot.index >= self.snapshot.index:
-                self.snapshot = replace(snapshot, data=StoredData(stored))
+                self.snapshot = replace(snapshot, data=_StoredData(stored))
 
     def _pieces(self, snapshot: Snapshot) -> Iterator[bytes]:
         """Yield the records of a checkpoint: a JSON header, then the snapshot data."""
@@ -247,3 +246,18 @@ class DurableStorage:
 
     def __repr__(self) -> str:
         return f"<DurableStorage {self._log.path}, {self.syncs} syncs>"
+
+
+class _StoredData:
+    """The data of a stored snapshot: the records of its checkpoint after the header."""
+
+    def __init__(self, checkpoint: StoredCheckpoint) -> None:
+        self._checkpoint = checkpoint
+
+    def __iter__(self) -> Iterator[bytes]:
+        pieces = iter(self._checkpoint)
+        next(pieces)
+        yield from pieces
+
+    def __repr__(self) -> str:
+        return f"<the data in {self._checkpoint!r}>"
