@@ -166,10 +166,10 @@ async def test_proposal_that_outlives_its_storage_has_an_unknown_outcome(config,
         cluster.disks[leader.node_id].persist = fail
         with pytest.raises(OutcomeUnknown, match="may still apply") as caught:
             await leader.propose(UserCommand(1))
-        for copy in (caught.value, pickle.loads(pickle.dumps(caught.value))):
-            assert isinstance(copy, OutcomeUnknown)
-            assert isinstance(copy, DiskFull if isinstance(error, DiskFull) else StorageError)
-            assert getattr(copy, "path", "/data") == "/data"
+        for same in (caught.value, pickle.loads(pickle.dumps(caught.value))):
+            assert isinstance(same, OutcomeUnknown)
+            assert isinstance(same, DiskFull if isinstance(error, DiskFull) else StorageError)
+            assert getattr(same, "path", "/data") == "/data"
         with pytest.raises(StorageError) as stopped:
             await leader.wait_stopped()
         assert not isinstance(stopped.value, OutcomeUnknown)
@@ -184,6 +184,7 @@ class CodedError(StorageError):
 @pytest.mark.parametrize("members", [[A], [A, B, C]], ids=["single node", "three nodes"])
 async def test_proposer_gets_the_arguments_and_slots_of_the_error_that_stops_its_node(members):
     error = CodedError(28)
+    error.__cause__ = OSError(28, "no space")
 
     def fail(*arguments):
         raise error
@@ -197,7 +198,11 @@ async def test_proposer_gets_the_arguments_and_slots_of_the_error_that_stops_its
         with pytest.raises(StorageError) as stopped:
             await leader.wait_stopped()
         assert stopped.value is error
-        assert caught.value == error
+    assert caught.value == CodedError(28)
+    assert caught.value.__cause__ is error.__cause__
+    assert vars(caught.value) == vars(error)
+    assert replace(caught.value, code=5) == CodedError(5)
+    assert str(type(caught.value)(5)) == "5"
 
 
 class ReadOnly(dict):
