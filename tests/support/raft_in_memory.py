@@ -1,18 +1,20 @@
 """Raft nodes that a test drives through public names, over transports in memory. For virtual time."""
 
 import json
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 
 import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net import orbit_rs
 from orbit_net._cluster.raft.internals import internals_of
-from orbit_net.errors import NetworkError
+from orbit_net.errors import NetworkError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import (
     AppendEntriesResponse,
     Entry,
+    InstallSnapshot,
     MemoryStorage,
     RaftConfig,
     RaftConsensus,
@@ -80,6 +82,13 @@ class Disk(MemoryStorage):
         super().persist(hard_state, snapshot, entries)
 
 
+def copied(message):
+    """Read a snapshot from the sender's disk, as any transport must: the sender's next one deletes the file."""
+    if isinstance(message, InstallSnapshot):
+        return replace(message, snapshot=replace(message.snapshot, data=tuple(message.snapshot.data)))
+    return message
+
+
 class MessageTransport:
     """A transport with ``run`` and ``send``."""
 
@@ -93,7 +102,8 @@ class MessageTransport:
     def send(self, message):
         target = NodeId.parse(message.target)
         if self.cluster.connects(self.node, target) and not self.cluster.drops(message):
-            self.cluster.nodes[target].receive(message)
+            with suppress(StorageError):
+                self.cluster.nodes[target].receive(copied(message))
         elif target not in self.cluster.nodes and isinstance(message, VoteRequest):
             self.cluster.nodes[self.node].unreachable(message.target)
 

@@ -32,13 +32,7 @@ from orbit_net._cluster.raft.call_sender import CallSender, has_only_calls
 from orbit_net._cluster.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._cluster.raft.core.log import RaftLog
 from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core.messages import (
-    AppendEntriesRequest,
-    HardState,
-    InstallSnapshot,
-    Snapshot,
-    VoteRequest,
-)
+from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, HardState, Snapshot, VoteRequest
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.driver import Driver
 from orbit_net._cluster.raft.event_notifier import EventNotifier
@@ -55,13 +49,12 @@ from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import MemoryStorage
-from orbit_net._cluster.raft.storage.stored_data import kept_open
 from orbit_net._cluster.raft.storage_adapter import adapted, check_storage, persist
 from orbit_net._cluster.raft.waiters import Applied, Conditions
 from orbit_net._cluster.wal.stuck_writes import run_watched
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
-from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError, StorageError
+from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -671,16 +664,8 @@ class RaftConsensus(Openable):
 
     def receive(self, message: Message) -> None:
         """Queue a message from another node. Called by the transport."""
-        if self._driver is None:
-            return
-        if type(message) is InstallSnapshot:
-            # From a transport inside one process, the data is the leader's own file, which its next snapshot deletes.
-            try:
-                message = replace(message, snapshot=kept_open(message.snapshot))
-            except StorageError as error:
-                _log.info("%s dropped a Raft snapshot, which the leader will send again: %s", self.node_id, error)
-                return
-        self._driver.receive(message)
+        if self._driver is not None:
+            self._driver.receive(message)
 
     def unreachable(self, node: str) -> None:
         """Report that messages to ``node`` were lost. Called by the transport."""

@@ -97,7 +97,11 @@ class RaftTransport(UnaryTransport, Protocol):
         ...
 
     def send(self, message: Message) -> None:
-        """Send to ``message.target``, in order, without waiting; drop what cannot be sent."""
+        """Send to ``message.target``, in order, without waiting; drop what cannot be sent.
+
+        Copy a snapshot's ``data`` before you deliver it, even inside one process. It reads the sender's file, and
+        raises :class:`~orbit_net.errors.StorageError` once the sender has compacted its log again.
+        """
         ...
 
     def update_node_address(self, node_id: NodeId, address: str) -> object:
