@@ -16,7 +16,7 @@ from orbit_net.errors import OutcomeUnknown
 _CLASSES: Final = 32
 """Classes of failures whose combination with :class:`OutcomeUnknown` is cached. A program has one or two."""
 _BUILT_IN: Final = ("args", "__cause__", "__context__", "__traceback__")
-_FAILURE: Final = "_orbit_failure"
+_FAILURE: Final = "_orbit_net_failure"
 
 
 def after_sending(failure: Exception) -> Exception:

@@ -8,14 +8,14 @@ seconds: a write reads no clock, and a pause of the event loop is not blamed on 
 from __future__ import annotations
 
 import logging
-import sys
 from contextlib import closing, contextmanager
+from math import inf
 from time import perf_counter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import current_backend, trio_module
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.observe.topics import stopwatch
 
@@ -107,10 +107,10 @@ def is_time_virtual() -> bool:
     """Return whether the clock would jump to a timer while the write runs in its thread."""
     if stopwatch.now is not perf_counter:
         return True
-    if "trio.testing" not in sys.modules or current_backend().call_at is not None:
+    if current_backend().call_at is not None:
         return False
-    trio = sys.modules["trio"]
-    return isinstance(trio.lowlevel.current_clock(), trio.testing.MockClock)
+    threshold: float = getattr(trio_module().lowlevel.current_clock(), "autojump_threshold", inf)  # of a MockClock
+    return threshold < inf
 
 
 def _call_later(delay: float, callback: Callable[[], None]) -> Callable[[], object]:
