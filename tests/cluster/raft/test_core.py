@@ -511,6 +511,7 @@ def test_learner_replicates_but_neither_counts_for_quorum_nor_campaigns():
     for _ in range(50):
         net["l"].tick()
     assert net["l"].role is Role.FOLLOWER
+    assert (net["l"].leader, internals_of(net["l"]).last_leader()) == (None, "a")
 
 
 def test_added_voter_counts_for_quorum_as_soon_as_the_entry_is_appended():
