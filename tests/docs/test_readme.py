@@ -61,7 +61,9 @@ def from_git(project):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("install_line", [from_folder, from_wheel, from_git])
+@pytest.mark.parametrize(
+    "install_line", [from_folder, *(pytest.param(one, marks=pytest.mark.release) for one in (from_wheel, from_git))]
+)
 def test_readme_example_runs_after_installing_into_an_empty_virtualenv(install_line, tmp_path, monkeypatch):
     """The client prints its greeting, and SIGTERM ends the server with exit status 0."""
     monkeypatch.delenv("PYTHONPATH", raising=False)

@@ -17,8 +17,10 @@ The quick tier leaves out:
 Of the other cases, the release tier has:
 
 - the tests marked ``stress``, ``timed`` or ``release``;
-- the tests above ``RELEASE_LIMIT``, and all cases but one of those above ``GATE_LIMIT``. A case in :data:`GATE`, or
-  marked ``gate``, stays in the slow tier whatever it costs.
+- the tests above ``RELEASE_LIMIT``, and all cases but one of those above ``GATE_LIMIT``;
+- of a cheaper case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS`.
+
+A case in :data:`GATE`, or marked ``gate``, stays in the slow tier whatever it costs, on each loop.
 
 ``--any-cost`` ignores the costs, which gives a larger quick tier for other interpreters and systems. ``--tier=windows``
 is that plus the tests marked ``windows``. ``--one-loop`` spares the tests marked ``slow(all_loops=True)``.
@@ -223,13 +225,25 @@ def _slow_cases(items, quick, costs):
     slow = set()
     for name, cases in _by_test(item for item in items if not _marks(item) & RELEASE_MARKS).items():
         cost = costs.get(name, 0)
-        if cost <= durations.GATE_LIMIT or _is_in(cases[0].path, GATE):
+        if _is_in(cases[0].path, GATE):
             slow.update(cases)
+        elif cost <= durations.GATE_LIMIT:
+            slow.update(_on_one_loop(cases, quick))
         elif marked := [case for case in cases if "gate" in _marks(case)]:
             slow.update(marked)
         elif cost <= durations.RELEASE_LIMIT and quick.isdisjoint(cases):
             slow.add(min(cases, key=lambda case: _shuffled(case.name)))
     return slow - quick
+
+
+def _on_one_loop(cases, quick):
+    """Return one case for each combination of the parameters other than the loop, with those that must stay."""
+    if _is_in(cases[0].path, ALL_LOOPS):
+        return cases
+    chosen = {}
+    for case in sorted(cases, key=lambda case: (case not in quick, _shuffled(case.name))):
+        chosen.setdefault(tuple(_values(case, loops=False)), case)
+    return [*chosen.values(), *(case for case in cases if "gate" in _marks(case))]
 
 
 def _by_test(items):

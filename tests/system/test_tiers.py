@@ -30,13 +30,14 @@ def test_marked(): pass
 """
 
 
-def test_each_test_case_is_in_exactly_one_of_the_quick_and_slow_suites(tmp_path):
+def test_each_test_case_is_in_exactly_one_tier_and_the_gate_runs_one_loop(tmp_path):
     (tmp_path / "test_cases.py").write_text(CASES)
-    quick, slow = (
+    quick, slow, release = (
         set(re.findall(r"::(\S+)", run_pytest(tmp_path, "-p", "support.tiers", "--co", "-q", f"--tier={tier}").stdout))
-        for tier in ("quick", "slow")
+        for tier in ("quick", "slow", "release")
     )
-    assert (len(quick | slow), quick & slow) == (53, set())
+    assert len(quick | slow | release) == len(quick) + len(slow) + len(release) == 53
+    assert len({re.sub("asyncio|trio", "", name) for name in quick | slow}) == len(quick | slow) == 27
     assert "test_marked" in slow
     assert len([name for name in quick if "test_loops" in name]) == 1
     sample = re.findall(r"product\[(\d)-(\d)", " ".join(quick))
