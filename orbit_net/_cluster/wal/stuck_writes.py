@@ -107,7 +107,7 @@ def is_time_virtual() -> bool:
     """Return whether the clock would jump to a timer while the write runs in its thread."""
     if stopwatch.now is not perf_counter:
         return True
-    if current_backend().call_at is not None:
+    if current_backend().call_at is not None:  # asyncio, whose loops have no clock to inspect
         return False
     threshold: float = getattr(trio_module().lowlevel.current_clock(), "autojump_threshold", inf)  # of a MockClock
     return threshold < inf
