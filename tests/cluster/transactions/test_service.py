@@ -259,6 +259,28 @@ async def test_broadcast_prepares_each_participant_once_with_its_own_operations(
     assert (one.heard, two.heard) == ([("prepare", ["1", "2", "3"], 2.5)], [("prepare", [], 2.5)])
 
 
+@pytest.mark.parametrize("is_broadcast", [True, False])
+async def test_participant_gets_the_operations_that_the_prepare_selects_for_it(is_broadcast):
+    class Keeper(Recorder):
+        async def prepare(self, transaction_id, operations, timeout):
+            self.operations = operations
+            return TransactionVote.yes()
+
+    numbered, keyless = AddressableReference("Account", Int64Key(7)), AddressableReference("Bank", NoKey())
+    owners = [A, numbered, keyless, AddressableReference("Other", A.key), numbered, A]
+    prepare = Prepare(ID, [operation(str(number), owner) for number, owner in enumerate(owners)])
+    keepers = {actor: Keeper() for actor in (A, B, numbered, keyless)}
+    service = serving(*keepers.items())
+    if is_broadcast:
+        await service.broadcast_transaction_message(broadcast(prepare, *keepers))
+    else:
+        for actor in keepers:
+            await service.send_transaction_message(request(prepare, actor))
+    received = TransactionMessageConverter.from_proto(TransactionMessageConverter.to_proto(prepare))
+    assert [keeper.operations for keeper in keepers.values()] == [received.operations_of([one]) for one in keepers]
+    assert [len(keeper.operations) for keeper in keepers.values()] == [2, 0, 2, 1]
+
+
 @pytest.mark.slow
 def test_splitting_a_prepare_among_9000_targets_is_fast():
     """Guards against a quadratic scan, which takes half a minute."""
