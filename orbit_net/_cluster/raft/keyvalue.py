@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+from collections import Counter, OrderedDict, defaultdict, deque
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -27,6 +28,7 @@ _log: Final = logging.getLogger("orbit_net.raft")
 _PIECE: Final = 262_144
 _AT_ONCE: Final = 64
 """Shards of the old dict that are freed per restore step."""
+_CONTAINERS: Final = (dict, list, OrderedDict, defaultdict, Counter, deque)
 
 
 def _read(data: bytes) -> Any:
@@ -104,7 +106,7 @@ def _detached(value: Any) -> Any:
     """Return a copy of the containers in a value. Editing the replica's own would make it differ from the others.
 
     It needs no recursion for JSON, which may be nested deeply. A subclass of the store may also keep other types,
-    which can be immutable. Only the built-in containers are copied.
+    which can be immutable. Only the standard mutable containers are copied.
     """
     holder = [value]
     copies: list[Any] = [holder]
@@ -112,7 +114,7 @@ def _detached(value: Any) -> Any:
     while copies:
         container = copies.pop()
         for key, item in container.items() if isinstance(container, dict) else enumerate(container):
-            if type(item) in (dict, list):
+            if type(item) in _CONTAINERS:
                 if id(item) not in seen:
                     seen[id(item)] = copy(item)
                     copies.append(seen[id(item)])

@@ -1,7 +1,9 @@
 """Removing a node, handing over, and the values and errors that a caller gets."""
 
 import pickle
+from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from itertools import count
 
@@ -75,6 +77,21 @@ async def test_value_of_a_subclass_is_copied_with_its_types_and_any_depth():
         found["members"].add(3)
         assert (stored["members"], found["lock"]) == ({1, 2}, stored["lock"])
         assert found["deep"][0] is not deep[0]
+
+
+async def test_editing_a_standard_collection_of_a_subclass_changes_no_replica():
+    stored = OrderedDict(queue=deque([[1], [2]], maxlen=3), groups=defaultdict(list), counts=Counter(a=1))
+    before = deepcopy(stored)
+    async with memory_cluster(()) as cluster:
+        values = await key_value_cluster(cluster)
+        cluster.machines[(await cluster.leader()).node_id].values["own"] = stored
+        found = await values.get("own")
+    assert repr(found) == repr(stored)
+    found.move_to_end("queue")
+    found["queue"].popleft().append(3)
+    found["groups"]["new"].append(4)
+    found["counts"].update("ab")
+    assert stored == before
 
 
 @pytest.mark.parametrize("named", ["follower", "leader"])
