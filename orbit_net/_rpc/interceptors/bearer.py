@@ -36,6 +36,8 @@ class BearerToken:
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
         if isinstance(token, str) and not is_token(token):
             text = "the bearer token is empty, or has whitespace or a character outside ASCII"
+            if token.lower().startswith("bearer "):
+                text += "; leave out the prefix 'Bearer'"
             raise ConfigurationError(text + line_end_hint(token))
         if not isinstance(token, str) and not callable(token):
             raise ConfigurationError(f"a bearer token must be a str or an async function, not {type(token).__name__}")

@@ -285,3 +285,9 @@ def test_metadata_error_does_not_quote_an_authorization_value():
     with pytest.raises(LocalProtocolError, match="authorization") as caught:
         encode_metadata({"authorization": "Bearer sésame"})
     assert "same" not in str(caught.value)
+
+
+def test_error_for_a_token_with_its_scheme_names_the_prefix_but_not_the_token():
+    with pytest.raises(ConfigurationError, match="leave out the prefix 'Bearer'") as caught:
+        BearerToken("Bearer s3cret")
+    assert "s3cret" not in str(caught.value)
