@@ -1,0 +1,80 @@
+"""The manual's recipes for a health status that follows a database, and for clients' tokens."""
+
+import json
+import re
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import anyio
+import pytest
+
+from orbit_net.actors import OrbitConnectionService
+from orbit_net.client import Channel
+from orbit_net.errors import RpcError
+from orbit_net.health import OrbitHealthService
+from orbit_net.interceptors import BearerAuthentication, current_identity
+from orbit_net.model import AddressableReference, AddressableReferenceConverter, NodeId, NoKey
+from orbit_net.proto.orbit.shared import HealthCheckRequest, InvocationRequestProto, MessageContentProto, MessageProto
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+from orbit_net.server import Server
+from orbit_net.status import Status
+from orbit_net.testing import ChannelFor
+
+pytestmark = [pytest.mark.anyio, pytest.mark.once]
+
+
+def run_recipe(page, **names):
+    text = (Path(__file__).parents[2] / "docs/transports" / page).read_text("utf-8")
+    [code] = re.findall(r"```py\n(.*?)```", text, re.DOTALL)
+    exec(code, names)
+    return SimpleNamespace(**names)
+
+
+async def refuse():
+    raise ConnectionRefusedError
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("fault", [refuse, anyio.sleep_forever])
+async def test_health_status_follows_the_outage_and_the_recovery_of_a_database(fault):
+    faults = [fault]
+
+    async def execute(statement):
+        if faults:
+            await faults.pop()()
+
+    health, database = OrbitHealthService(), SimpleNamespace(execute=execute)
+    recipe = run_recipe("health.md", anyio=anyio, suppress=suppress, health=health, database=database)
+    async with (
+        ChannelFor([health]) as channel,
+        anyio.create_task_group() as tasks,
+        HealthServiceStub(channel).watch(HealthCheckRequest(service="orbit")) as changes,
+    ):
+        assert (await anext(changes)).status.name == "SERVING"
+        tasks.start_soon(recipe.follow_database)
+        assert [(await anext(changes)).status.name for _ in range(2)] == ["NOT_SERVING", "SERVING"]
+        tasks.cancel_scope.cancel()
+
+
+async def test_invocation_needs_a_token_and_sees_its_identity_while_a_health_check_needs_none():
+    async def verify(token):
+        return {"token-of-ada": "Ada"}.get(token)
+
+    async def invoke(request):
+        return json.dumps(current_identity())
+
+    services = [OrbitConnectionService(NodeId("a"), invoke), OrbitHealthService()]
+    classes = {"Server": Server, "BearerAuthentication": BearerAuthentication}
+    recipe = run_recipe("security.md", client_services=services, tls=None, verify=verify, **classes)
+    actor = AddressableReferenceConverter.to_proto(AddressableReference("Greeter", NoKey()))
+    request = InvocationRequestProto(reference=actor, method="name", arguments="[]")
+    messages = [MessageProto(message_id=1, content=MessageContentProto(invocation_request=request))]
+    async with recipe.server as server, Channel(*await server.listen("127.0.0.1:0")) as channel:
+        assert (await HealthServiceStub(channel).check(HealthCheckRequest())).status.name == "SERVING"
+        stub = ConnectionServiceStub(channel)
+        replies = stub.open_stream(messages, metadata={"authorization": "Bearer token-of-ada"})
+        assert [reply.content.invocation_response.value async for reply in replies] == ['"Ada"']
+        with pytest.raises(RpcError) as caught:
+            await anext(stub.open_stream(messages))
+    assert caught.value.status is Status.UNAUTHENTICATED
