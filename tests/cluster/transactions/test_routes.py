@@ -6,11 +6,16 @@ from dataclasses import astuple, fields, replace
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions.serving.recovery import Recovery
 from orbit_net.errors import ConfigurationError, TransactionAborted
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
-from orbit_net.transactions import DurableParticipants, Prepare, TransactionConfig, TransactionOperation
+from orbit_net.transactions import (
+    DurableParticipant,
+    DurableParticipants,
+    Prepare,
+    TransactionConfig,
+    TransactionOperation,
+)
 from support.by_hand import CHECKING, LEDGER, SAVINGS, Ledger, Resolver, actor, prepare_of, run_transaction, running
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
@@ -72,10 +77,11 @@ async def test_each_actor_gets_every_field_of_a_prepare(batches, monkeypatch):
             ended = anyio.Event()
             assert app.sender.begin_broadcast(actors, prepare, lambda _: ended.set(), node=NodeId("b"), timeout=5)
             await ended.wait()
+            received = [astuple(each) for call in calls for each in call if isinstance(each, Prepare)]
         else:
-            calls = spy(monkeypatch, Recovery, "prepare")
+            calls = spy(monkeypatch, DurableParticipant, "prepare")
             await app.sender.broadcast_message(actors, prepare)
-    received = [astuple(each) for call in calls for each in call if isinstance(each, Prepare)]
+            received = [astuple(Prepare(*arguments)) for _, *arguments in calls]
     assert received == [astuple(replace(prepare, operations=operations[first::3])) for first in range(2)]
 
 
