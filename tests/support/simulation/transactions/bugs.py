@@ -217,9 +217,11 @@ BUGS = {
         recovery, "recover", "if batch.torn and info is last:", "if info is last:", seed=8
     ),
     # --- messages
-    "each participant gets the operations of all": Bug(service, "split", "len(own) == total", "True"),
+    "each participant gets the operations of all": Bug(
+        service.TransactionService, "_deliver", "tuple(operations.get(name, ()))", "message.operations"
+    ),
     "a participant gets one operation of several": Bug(
-        service, "split", "own.append(operation)", "own[:] = [operation]"
+        service, "_operations_by_target", ".append(operation)", "[:] = [operation]"
     ),
     "a failure is an acknowledgement that says never": Bug(
         service.TransactionService, "_deliver", "except TransactionRefused", "except OrbitError", seed=4
