@@ -2,6 +2,7 @@
 
 import json
 import re
+import sqlite3
 from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -35,8 +36,12 @@ async def refuse():
     raise ConnectionRefusedError
 
 
+async def fail_in_driver():
+    raise sqlite3.OperationalError("database is locked")
+
+
 @pytest.mark.usefixtures("virtual_time")
-@pytest.mark.parametrize("fault", [refuse, anyio.sleep_forever])
+@pytest.mark.parametrize("fault", [refuse, fail_in_driver, anyio.sleep_forever])
 async def test_health_status_follows_the_outage_and_the_recovery_of_a_database(fault):
     faults = [fault]
 
