@@ -14,7 +14,7 @@ from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.transactions.coordinating.coordinator import _DispatchedCore
+from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
 from orbit_net._cluster.transactions.core.commits import first_number
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.records import Failed, Finished
@@ -37,7 +37,7 @@ _MAX_ORDERED: Final = 16
 _OPEN: Final = (Phase.ACTIVE, Phase.QUEUED, Phase.PREPARING, Phase.RECORDING)
 
 
-class ReplicaCore(_DispatchedCore):
+class ReplicaCore(DispatchedCore):
     """The core of a replica. Its effects have no records: those are in ``recording`` and ``ends``.
 
     Attributes:

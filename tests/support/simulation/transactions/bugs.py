@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
-from orbit_net._cluster.transactions.coordinating.coordinator import OutcomeWaiter, _DispatchedCore
+from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
+from orbit_net._cluster.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
@@ -174,7 +175,7 @@ BUGS = {
         "isinstance(delivery.reply, Vote)",
     ),
     "an abort by an early vote is not executed": Bug(
-        _DispatchedCore, "_count_early_votes", "return effects", "return Effects()"
+        DispatchedCore, "_count_early_votes", "return effects", "return Effects()"
     ),
     "a message is in flight for ever": Bug(CoreDriver, "_ask", "self._in_flight.difference_update(keys)", "pass"),
     "a coordinator speaks of what is not durable": Bug(

@@ -1,0 +1,75 @@
+"""The coordinator's state machine, with what its dispatcher knows about the messages in flight."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import anyio
+
+from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, CoordinatorCore
+from orbit_net._cluster.transactions.core.effects import Effects
+from orbit_net._cluster.transactions.core.messages import TransactionState, Vote
+from orbit_net._cluster.transactions.core.transaction import Phase
+from orbit_net.errors import OrbitError, TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
+    from orbit_net._cluster.transactions.core.coordinator import CoordinatorEffects
+    from orbit_net._cluster.transactions.core.transaction import Transaction
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
+    from orbit_net._cluster.transactions.transport import BroadcastResult
+    from orbit_net.model import AddressableReference
+
+
+class DispatchedCore(CoordinatorCore):
+    """The core of a :class:`TransactionCoordinator`. Unlike its base class it is private, so it can gain methods.
+
+    It also uses what its ``dispatcher`` knows about the Prepares in flight.
+    """
+
+    dispatcher: Dispatcher
+
+    @property
+    def refused(self) -> Collection[TransactionId]:
+        """The commits that a participant has refused, oldest first."""
+        return self._refused
+
+    def forget(self, transaction_id: TransactionId) -> CoordinatorEffects:
+        """Turn a refused commit into a finished one. Raises :class:`TransactionRefused` for any other transaction."""
+        return self._forget(transaction_id)
+
+    def outcome(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the state of a transaction for an application, for which an abort must be certain."""
+        state = self.status(transaction_id)
+        is_covered = transaction_id.log_id and transaction_id.number >= self._horizon
+        return FORGOTTEN if state is PRESUMED_ABORTED and not is_covered else state
+
+    def _describe(self, transaction_id: TransactionId, actors: list[AddressableReference]) -> str:
+        return self.dispatcher.describe(transaction_id, actors)
+
+    def _count_early_votes(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
+        effects: CoordinatorEffects = Effects()
+        result = self.dispatcher.partial_result(transaction.id)
+        for target, delivery in result.deliveries.items():
+            if isinstance(delivery.reply, Vote):
+                with suppress(TransactionRefused):  # it is logged when the broadcast ends
+                    effects = self.vote(delivery.reply, now)
+            elif delivery.error is not None:
+                effects = self.not_prepared(transaction.id, target, delivery.error, result)
+            if transaction.phase is not Phase.PREPARING:
+                break  # only the response that decides has effects
+        return effects
+
+    def not_prepared(
+        self, identity: TransactionId, actor: AddressableReference, error: OrbitError, result: BroadcastResult
+    ) -> CoordinatorEffects:
+        """Abort a transaction whose Prepare has failed for an actor."""
+        transaction = self.transactions.get(identity)
+        if transaction is None or transaction.phase is not Phase.PREPARING:
+            return Effects()  # the first failed actor has aborted it, and each explanation may list all of them
+        reason, retryable = self.dispatcher.explain(identity, actor, error, result)
+        return self._veto(identity, actor, reason, anyio.current_time(), retryable=retryable)

@@ -1,0 +1,69 @@
+"""The object of a ``transaction()`` block, which collects operations."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
+
+from orbit_net._base.deprecation import renamed_keywords
+from orbit_net._base.public import set_module
+from orbit_net._cluster.transactions.core.messages import TransactionOperation, TransactionState
+from orbit_net.errors import OrbitError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
+    from orbit_net.model import AddressableReference
+
+
+@set_module("orbit_net.transactions")
+class OpenTransaction:
+    """A transaction in progress, which collects operations until its ``async with`` block ends.
+
+    After a successful commit, ``state`` is the outcome, and ``states`` maps actors to their state as JSON, for those
+    whose prepare vote included it because an operation asked to read it.
+    """
+
+    def __init__(self, coordinator: TransactionCoordinator, identity: TransactionId) -> None:
+        self.id = identity
+        self.state: TransactionState | None = None
+        self.states: Mapping[AddressableReference, str] = {}
+        self._coordinator = coordinator
+        self._failed_read: OrbitError | None = None
+
+    @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
+    async def add_operation(
+        self,
+        target_actor: AddressableReference,
+        operation_type: str,
+        operation_data: Any = None,
+        *,
+        compensation_data: Any = None,
+    ) -> TransactionOperation:
+        """Add an operation under a new ID, and return it. Raises like :meth:`TransactionCoordinator.add_operation`.
+
+        Args:
+            target_actor: The participant.
+            operation_type: The name of the operation, as the actor's type defines it.
+            operation_data: Its argument, a JSON value.
+            compensation_data: A JSON description of how to undo it after a commit.
+        """
+        operation = TransactionOperation(str(uuid4()), target_actor, operation_type, operation_data, compensation_data)
+        await self._coordinator.add_operation(self.id, operation)
+        return operation
+
+    async def read(self, actor: AddressableReference) -> Any:
+        """Return an actor's committed state. The transaction commits only if that state is still current.
+
+        The result excludes this transaction's own operations. Raises like :meth:`TransactionCoordinator.read`.
+        """
+        try:
+            return await self._coordinator.read(self.id, actor)
+        except OrbitError as error:
+            self._failed_read = error  # for attempts(), which must not retry other errors of the block
+            raise
+
+    def __repr__(self) -> str:
+        return f"<OpenTransaction {self.id}>"
