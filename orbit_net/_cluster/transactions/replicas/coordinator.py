@@ -16,6 +16,7 @@ from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
 from orbit_net._cluster.transactions.core.coordinator import LOST, LogUnreachable
 from orbit_net._cluster.transactions.core.messages import Prepare, StateKind
@@ -93,7 +94,9 @@ class CoordinatorReplica(TransactionCoordinator):
         await super().open()
         try:
             await self._step()
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, StorageError):
+                error.retryable = not isinstance(error, (Unusable, Rewound))
             await self.aclose()
             raise
         self._warn_of_refused()

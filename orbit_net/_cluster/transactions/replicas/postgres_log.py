@@ -161,12 +161,13 @@ class PostgresLog:
         assert connection is not None
         connection.notices.clear()
         settings = SETTINGS, limit, limit, limit // 2, connection.tag
+        kind = StorageError
         try:
             (is_standby, _), *rows = connection.run_whole(
                 ("BEGIN ISOLATION LEVEL READ COMMITTED",), settings, *statements, ("COMMIT",)
             )
         except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
-            cause = describe(error)[1]
+            kind, cause = describe(error)
             if sqlstate(error) == _FORBIDDEN:
                 cause += f". {_PRIVILEGES}"
         else:
@@ -174,7 +175,7 @@ class PostgresLog:
                 return rows
             cause = STANDBY if is_standby else "the wait for the synchronous standby was cancelled"
         self._disconnect()
-        raise StorageError(f"a request to the shared log in {self._name} failed: {cause}")
+        raise kind(f"a request to the shared log in {self._name} failed: {cause}")
 
     def __repr__(self) -> str:
         return f"<PostgresLog in {self._name}>"

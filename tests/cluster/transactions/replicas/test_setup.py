@@ -13,6 +13,7 @@ from orbit_net.transactions import MemoryLog, MemoryVoteLog, StateKind, Transact
 from support.by_hand import APP, CHECKING, Account, Resolver, actor
 from support.etcd_server import free_ports
 from support.orbit_rs.transactions import OrbitRsCoordinator
+from support.postgres_server import PASSWORD
 from support.shared_log import eventually, no_replicas, retain, two_replicas
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio, pytest.mark.posix("PostgreSQL is stopped by a signal")]
@@ -146,3 +147,24 @@ async def test_coordinator_moves_from_its_folder_once_it_has_drained(url, tmp_pa
         assert await shop.state(replica) is StateKind.UNKNOWN
         assert await shop.transfer(replica) is StateKind.COMMITTED
         assert await shop.balances() == (98, 102)
+
+
+async def test_error_of_opening_is_retryable_only_in_an_outage(url, server, database):
+    [closed] = free_ports(1)
+    database.run(f"DROP ROLE IF EXISTS visitor; CREATE ROLE visitor LOGIN PASSWORD '{PASSWORD}'")
+    urls = {
+        server.url("postgres", port=closed): True,
+        server.url("missing"): False,
+        url.replace("test@", "wrong@"): False,
+        url.replace("orbit:", "visitor:"): False,
+    }
+    async with no_replicas(url) as shop:
+        for each, is_retryable in urls.items():
+            with pytest.raises(StorageError) as raised:
+                await shop.start(each)
+            assert raised.value.retryable is is_retryable, raised.value
+        await shop.start()
+        database.run("UPDATE orbit_coordinators SET origin = '0'")
+        with pytest.raises(StorageError, match="is a copy") as raised:
+            await shop.start()
+        assert not raised.value.retryable
