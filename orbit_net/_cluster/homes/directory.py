@@ -411,6 +411,4 @@ class HomeDirectory:
 
 
 def _retryable(reason: str | None) -> TransactionRefused:
-    error = TransactionRefused(reason)
-    error.retryable = True
-    return error
+    return TransactionRefused(reason, retryable=True)

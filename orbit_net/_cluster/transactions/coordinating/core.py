@@ -10,7 +10,9 @@ import anyio
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, CoordinatorCore
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.messages import TransactionState, Vote
+from orbit_net._cluster.transactions.core.refusals import refusal_in
 from orbit_net._cluster.transactions.core.transaction import Phase
+from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import OrbitError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -71,5 +73,8 @@ class DispatchedCore(CoordinatorCore):
         transaction = self.transactions.get(identity)
         if transaction is None or transaction.phase is not Phase.PREPARING:
             return Effects()  # the first failed actor has aborted it, and each explanation may list all of them
+        if as_text(actor) not in transaction.waiting:
+            return Effects()  # its vote has arrived separately
         reason, retryable = self.dispatcher.explain(identity, actor, error, result)
+        transaction.own_reason = refusal_in(error)
         return self._veto(identity, actor, reason, anyio.current_time(), retryable=retryable)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class OutcomeWaiter:
     """The future of a caller that is committing a transaction. It has events for the decision and for completion."""
 
-    __slots__ = ("decided", "error", "finished", "identity", "retryable", "state", "states")
+    __slots__ = ("decided", "error", "finished", "identity", "refusal", "retryable", "state", "states")
 
     def __init__(self, identity: TransactionId) -> None:
         self.identity = identity
@@ -29,6 +29,7 @@ class OutcomeWaiter:
         self.state: TransactionState | None = None
         self.error: OrbitError | None = None
         self.retryable = False
+        self.refusal: str | None = None
         self.states: Mapping[AddressableReference, str] = {}
 
     def update_state(self, news: News) -> None:
@@ -58,5 +59,5 @@ class OutcomeWaiter:
             )
         # COMMITTING is a success too: the decision is durable, and the remaining participants will get it.
         if not state.kind.commits:
-            raise TransactionAborted(state.details or "no reason given", retryable=self.retryable)
+            raise TransactionAborted(state.details or "no reason given", retryable=self.retryable, refusal=self.refusal)
         return state

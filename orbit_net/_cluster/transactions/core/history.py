@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.core.messages import TransactionVote
 from orbit_net._cluster.transactions.core.records import Pruned
+from orbit_net._cluster.transactions.core.refusals import as_refusal
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -49,6 +50,7 @@ class _Abort(NamedTuple):
 
     reason: str
     retryable: bool
+    is_refusal: bool
 
 
 class History:
@@ -105,15 +107,16 @@ class History:
         if abort is None:
             # Another attempt gets a new number, which is above the horizon.
             return TransactionVote.no("the transaction is older than this participant's history", retryable=True)
-        return TransactionVote.no(abort.reason, retryable=abort.retryable)
+        vote = TransactionVote.no(abort.reason, retryable=abort.retryable)
+        return as_refusal(vote) if abort.is_refusal else vote
 
-    def abort(self, name: Name, reason: str, *, retryable: bool = False) -> None:
-        """Record an abort, evicting the oldest if necessary. ``retryable`` is that of the no vote that caused it."""
+    def abort(self, name: Name, reason: str, *, retryable: bool = False, is_refusal: bool = False) -> None:
+        """Record an abort, evicting the oldest if necessary. The flags are those of the no vote that caused it."""
         if len(getattr(name[0].key, "key", "")) > _MAX_LENGTH:
             return
         if name not in self._aborted:
             self._index.add(name)
-        self._aborted[name] = _Abort(reason[:_MAX_LENGTH], retryable)
+        self._aborted[name] = _Abort(reason[:_MAX_LENGTH], retryable, is_refusal)
         if len(self._aborted) > _ABORTED:
             self._index.remove(self._aborted.popitem(last=False)[0])
 

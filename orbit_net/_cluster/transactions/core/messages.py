@@ -90,9 +90,15 @@ def is_abort_of_all(state: TransactionState) -> bool:
     return getattr(state, "_abort_sent_to_all", False)
 
 
+class _RefusalMark:
+    """The slot of :mod:`.refusals`. As a field, it would change how votes compare."""
+
+    __slots__ = ("_is_refusal",)
+
+
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
-class TransactionVote:
+class TransactionVote(_RefusalMark):
     """A participant's vote in two-phase commit (yes, no or uncertain), with its reason.
 
     An UNCERTAIN vote asks the coordinator to send the Prepare again. After a ``retryable`` no, a new attempt at the

@@ -33,13 +33,17 @@ def asks_for_state(operations: Iterable[TransactionOperation]) -> bool:
     return any(is_read(operation) and operation.operation_data is None for operation in operations)
 
 
+class StaleRead(TransactionRefused):
+    """An actor's state has changed since the transaction read it."""
+
+    retryable = True
+
+
 def check_unchanged(actor: AddressableReference, text: str, operations: Iterable[TransactionOperation]) -> None:
-    """Raise a retryable :class:`TransactionRefused` if an operation expects a state other than ``text``."""
+    """Raise :class:`StaleRead` if an operation expects a state other than ``text``."""
     for operation in operations:
         if is_read(operation) and operation.operation_data not in (None, _digest(text)):
-            error = TransactionRefused(f"{actor} has changed since it was read")
-            error.retryable = True
-            raise error
+            raise StaleRead(f"{actor} has changed since it was read")
 
 
 def _digest(text: str) -> str:

@@ -16,6 +16,7 @@ from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.transactions.core.messages import StateKind, TransactionState, TransactionVote, VoteKind
 from orbit_net._cluster.transactions.core.read import is_read
+from orbit_net._cluster.transactions.core.refusals import as_refusal
 from orbit_net._cluster.transactions.postgres import steps
 from orbit_net._cluster.transactions.postgres.connections import Connections, Outage
 from orbit_net._cluster.transactions.postgres.drivers import CONSTRAINT, Misuse, constraint_of, sqlstate
@@ -167,7 +168,7 @@ class Database:
                 return TransactionVote(VoteKind.UNCERTAIN, str(error), retryable=True)
             return TransactionVote.no(str(error), retryable=True)
         if isinstance(error, TransactionRefused):
-            return TransactionVote.no(str(error) or "refused", retryable=error.retryable)
+            return as_refusal(TransactionVote.no(str(error) or "refused", retryable=error.retryable))
         if isinstance(error, Misuse):
             level = self._logged.level("apply", anyio.current_time(), logging.ERROR)
             _log.log(level, "participant %s votes no: %s", actor, error)

@@ -1,7 +1,15 @@
-"""Encodes and decodes each addressed actor's result in the responses of the gRPC transaction service."""
+"""Encodes and decodes each addressed actor's result in the responses of the gRPC transaction service.
+
+A participant's deliberate refusal of a Prepare (see :mod:`..core.refusals`) is a result that has both a ``reply`` and
+an ``error_message``. Earlier releases ignore the part that they would not have sent:
+
+- For a no vote, that is the ``error_message`` of a success.
+- For an exception, it is the reply, a status of ABORTED. A no vote in its place would spare the participant its Abort.
+"""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
@@ -12,11 +20,16 @@ from orbit_net._cluster.transactions.core.messages import (
     Acknowledge,
     Commit,
     Prepare,
+    StateKind,
+    StatusResponse,
+    TransactionState,
     TransactionVote,
     Vote,
+    VoteKind,
     new_acknowledges,
     new_votes,
 )
+from orbit_net._cluster.transactions.core.refusals import as_refusal, mark_refusal, refusal_in
 from orbit_net._cluster.transactions.transaction_id import all_as_text, as_text
 from orbit_net._cluster.transactions.transport import Delivery, new_deliveries
 from orbit_net.errors import DecodeError, TransactionRefused
@@ -26,6 +39,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._cluster.transactions.core.messages import TransactionMessage
+    from orbit_net._cluster.transactions.core.refusals import OwnRefusal
+    from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
     from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, TransactionMessageProto
 
@@ -39,7 +54,15 @@ def result_of(reply: TransactionMessage | None, *, is_inline: bool = True) -> Tr
     part = TransactionMessageConverter.to_proto(reply) if is_inline and reply is not None else None
     if isinstance(reply, Acknowledge) and not reply.success:  # Orbit-RS reads only the success flag
         return TransactionMessageResponse(error_message=reply.error or "refused", reply=part)
+    if part is not None and isinstance(reply, Vote) and (refusal := refusal_in(reply.vote)):
+        return TransactionMessageResponse(success=True, error_message=refusal, reply=part)
     return TransactionMessageResponse(success=True, reply=part)
+
+
+def refusal_result(identity: TransactionId, error: OwnRefusal) -> TransactionMessageResponse:
+    """Return the result for a participant whose ``prepare`` has raised a refusal."""
+    aborted = TransactionMessageConverter.to_proto(StatusResponse(identity, TransactionState(StateKind.ABORTED)))
+    return TransactionMessageResponse(error_message=str(error) or "refused", reply=aborted, retryable=error.retryable)
 
 
 def delivery_of(
@@ -60,6 +83,12 @@ def delivery_of(
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
     if error is not None and response.retryable:
         error.retryable = True
+    if response.error_message and type(message) is Prepare:
+        if isinstance(reply, Vote) and reply.vote.kind is VoteKind.NO:
+            reply = replace(reply, vote=as_refusal(reply.vote))
+        elif isinstance(reply, StatusResponse) and error is not None:
+            mark_refusal(error)
+            reply = None
     return Delivery(error, reply, response.processing_time_ms / 1_000)
 
 

@@ -1,0 +1,45 @@
+"""The marks that distinguish a participant's deliberate refusal from any other failure of a Prepare.
+
+A no vote may stand for "sold out", but also for a lock timeout, an outage or a bug. Only the code that has called the
+program's own function can tell which, so it marks the vote or the error. The coordinator reports a marked reason as
+``TransactionAborted.refusal``. Whatever has no mark is no refusal, as from an earlier release or Orbit-RS.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._cluster.transactions.core.messages import TransactionVote
+from orbit_net.errors import TransactionRefused
+
+if TYPE_CHECKING:
+    from orbit_net.errors import OrbitError
+
+
+class OwnRefusal(TransactionRefused):
+    """Stands for a :class:`TransactionRefused` of the program's own code, until a vote or a response is made of it."""
+
+    @classmethod
+    def of(cls, error: TransactionRefused) -> OwnRefusal:
+        """Return the stand-in for an error."""
+        return cls(str(error), retryable=error.retryable)
+
+
+def as_refusal(vote: TransactionVote) -> TransactionVote:
+    """Return a marked copy of a no vote, which equals the original."""
+    marked = TransactionVote(vote.kind, vote.reason, vote.retryable, vote.state)
+    object.__setattr__(marked, "_is_refusal", True)
+    return marked
+
+
+def mark_refusal(error: TransactionRefused) -> None:
+    """Mark the error that a sender reports for a Prepare. Programs see it, so it keeps its class."""
+    error._is_refusal = True  # noqa: SLF001 - declared for this module
+
+
+def refusal_in(outcome: TransactionVote | OrbitError) -> str | None:
+    """Return the participant's own reason if a vote or an error is marked, and otherwise None."""
+    if not getattr(outcome, "_is_refusal", False):
+        return None
+    reason = outcome.reason if isinstance(outcome, TransactionVote) else str(outcome)
+    return reason or "refused"
