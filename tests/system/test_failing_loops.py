@@ -302,6 +302,7 @@ async def transaction_node(way):
             read=[ended.id, ANN],
             receive=[orbit.Acknowledge(ended.id, ANN, True), B],
             snapshot=[[ANN]],
+            transact=[[(ANN, "change", 1)]],
         )
         participants = methods(
             "Participants",

@@ -75,6 +75,8 @@ async def owners(coordinator: TransactionCoordinator, target: AddressableReferen
         assert_type(transaction, OpenTransaction)
         assert_type(await transaction.add_operation(target, "debit", {"amount": 1}), TransactionOperation)
     assert_type(transaction.state, TransactionState | None)
+    states = await coordinator.transact([(target, "debit", {"amount": 1}), (target, "close")], within=5)
+    assert_type(states[target], str)
     assert_type(await coordinator.commit_transaction(transaction.id), TransactionState)
 
 

@@ -1,7 +1,14 @@
-"""The retry loop of ``attempts()``."""
+"""The retry loop of ``attempts()``.
+
+An attempt that will be retried suppresses its abort, and cannot see whether the loop then continues. A ``return`` in
+the loop would pass for a commit. So, as for an exception that an asyncio task never hands over, the abort is logged
+if the loop's iterator is discarded before the loop or the program has taken the outcome.
+"""
 
 from __future__ import annotations
 
+import logging
+import weakref
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
@@ -21,6 +28,8 @@ if TYPE_CHECKING:
 _INITIAL_BACKOFF: Final = 0.01
 _MAX_BACKOFF: Final = 0.5
 
+_log = logging.getLogger("orbit_net.transactions")
+
 
 class _Begin(Protocol):
     def __call__(self, *, previous_attempts: int) -> AbstractAsyncContextManager[OpenTransaction]: ...
@@ -38,7 +47,7 @@ class Attempts:
         self._begin = begin
         self._within = within
         self._end = 0.0
-        self._random = random or Random()
+        self._random = random
         self._last: TransactionAttempt | None = None
 
     def __aiter__(self) -> Self:
@@ -60,6 +69,7 @@ class Attempts:
 
     def pause(self) -> float:
         """Return the backoff before the next attempt at a transaction, in seconds, with jitter."""
+        self._random = self._random or Random()  # seeding is slow, and most transactions need one attempt
         return self._random.uniform(0.0, min(_INITIAL_BACKOFF * 2 ** min(self.number - 1, 16), _MAX_BACKOFF))
 
     @property
@@ -76,10 +86,23 @@ class TransactionAttempt:
     """One attempt at a transaction, for ``async with``. Afterwards, ``again`` is whether it will be retried."""
 
     def __init__(self, block: AbstractAsyncContextManager[OpenTransaction], owner: Attempts) -> None:
-        self.again: bool | None = None
+        self._again: bool | None = None
         self._block = block
-        self._owner = owner
+        self._owner: Attempts | None = owner
+        self._number = owner.number + 1
         self._transaction: OpenTransaction | None = None
+        self._unseen_abort: weakref.finalize[[str], Attempts] | None = None
+
+    @property
+    def again(self) -> bool | None:
+        """Whether the attempt has aborted and will be retried. None before it is entered."""
+        if self._unseen_abort is not None:
+            self._unseen_abort.detach()
+        return self._again
+
+    @again.setter
+    def again(self, again: bool | None) -> None:
+        self._again = again
 
     async def __aenter__(self) -> OpenTransaction:
         self.again = False
@@ -92,13 +115,22 @@ class TransactionAttempt:
         try:
             await self._block.__aexit__(kind, error, trace)
         except TransactionAborted as aborted:
-            error = aborted
-            self.again = aborted.retryable and not self._owner.over
-            if not self.again:
+            if not (aborted.retryable and self._retry_after(aborted)):
                 raise
-        else:
-            self.again = self._is_retryable(error) and not self._owner.over
-        return self.again
+            return True
+        return self._is_retryable(error) and self._retry_after(error)
+
+    def _retry_after(self, error: BaseException | None) -> bool:
+        """Have the loop continue after a retryable error, and return True, unless its time is over."""
+        assert self._owner is not None
+        assert self._transaction is not None
+        if self._owner.over:
+            return False
+        self._again = True
+        self._unseen_abort = weakref.finalize(self._owner, _log_unseen_abort, str(error))
+        self._transaction._on_state_read = self._unseen_abort.detach  # noqa: SLF001 - same package
+        self._owner = None  # without a reference cycle, a loop that is left is discarded immediately
+        return True
 
     def _is_retryable(self, error: BaseException | None) -> bool:
         """Whether an error of the block comes from the transaction itself, and another attempt may succeed."""
@@ -109,4 +141,12 @@ class TransactionAttempt:
         return failed_read is not None and error is failed_read and failed_read.retryable
 
     def __repr__(self) -> str:
-        return f"<TransactionAttempt {self._owner.number}>"
+        return f"<TransactionAttempt {self._number}>"
+
+
+def _log_unseen_abort(reason: str) -> None:
+    _log.error(
+        "a transaction has aborted, and its attempts() loop was left before the retry, so nothing was committed. Use "
+        "transact(), or move 'return' or 'break' after the loop. The abort: %s",
+        reason,
+    )

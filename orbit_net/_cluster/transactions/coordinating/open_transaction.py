@@ -1,37 +1,73 @@
-"""The object of a ``transaction()`` block, which collects operations."""
+"""The operations of a transaction as a program gives them: one by one in a block, or as a list."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import uuid4
 
 from orbit_net._base.deprecation import renamed_keywords
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.transactions.core.messages import TransactionOperation, TransactionState
 from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
+
+OperationLike: TypeAlias = (
+    "tuple[AddressableReference, str, Any] | tuple[AddressableReference, str] | TransactionOperation"
+)
+
+
+def operations_of(given: Iterable[OperationLike]) -> list[TransactionOperation]:
+    """Return the operations of ``transact()``, with copies of their data. Raises :class:`ConfigurationError`."""
+    if not isinstance(given, Iterable):
+        raise invalid_argument("operations", given, "a list of tuples (actor, type, data)", secret=True)
+    operations = []
+    for index, item in enumerate(given):
+        match item:
+            case (actor, operation_type, data):
+                operations.append(TransactionOperation(str(uuid4()), actor, operation_type, data))
+            case (actor, operation_type):
+                operations.append(TransactionOperation(str(uuid4()), actor, operation_type))
+            case TransactionOperation():
+                operations.append(item)
+            case _:
+                raise invalid_argument(f"operations[{index}]", item, "a tuple (actor, type, data)", secret=True)
+    return operations
 
 
 @set_module("orbit_net.transactions")
 class OpenTransaction:
     """A transaction in progress, which collects operations until its ``async with`` block ends.
 
-    After a successful commit, ``state`` is the outcome, and ``states`` maps actors to their state as JSON, for those
-    whose prepare vote included it because an operation asked to read it.
+    After a commit, ``states`` maps actors to the JSON text that they have sent with their votes: the result of a
+    :class:`PostgresParticipant`'s ``apply``, or the state that an operation has asked to read.
     """
 
     def __init__(self, coordinator: TransactionCoordinator, identity: TransactionId) -> None:
         self.id = identity
-        self.state: TransactionState | None = None
+        self._state: TransactionState | None = None
         self.states: Mapping[AddressableReference, str] = {}
         self._coordinator = coordinator
         self._failed_read: OrbitError | None = None
+        self._on_state_read: Callable[[], object] | None = None
+
+    @property
+    def state(self) -> TransactionState | None:
+        """The outcome once the transaction has committed, and otherwise None."""
+        if self._on_state_read is not None:
+            self._on_state_read()
+        return self._state
+
+    @state.setter
+    def state(self, state: TransactionState | None) -> None:
+        self._state = state
 
     @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
     async def add_operation(
