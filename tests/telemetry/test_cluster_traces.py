@@ -2,6 +2,7 @@
 
 from collections import Counter
 from decimal import Decimal
+from functools import partial
 from typing import ClassVar
 
 import anyio
@@ -12,7 +13,7 @@ from opentelemetry.trace import StatusCode
 from orbit_net._cluster.transactions.core.records import Decided
 from orbit_net.errors import ConfigurationError, InvocationFailed, NotLeader, TransactionAborted, TransactionInDoubt
 from orbit_net.raft import UserCommand
-from orbit_net.transactions import MemoryLog, MemoryVoteLog
+from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog
 from support.cluster import cluster, owned_by
 from support.raftmembers import running
 from support.settle import until
@@ -126,6 +127,16 @@ async def test_transaction_span_has_a_child_span_for_each_participant():
         assert parents(spans, span) == ["Participant", "Transaction", "caller"]
         assert [event.name for event in span.events] == ["vote", "commit"]
     assert {span.status.status_code for span in (transaction, *taken.values())} == {StatusCode.OK}
+
+
+async def test_calls_of_a_commit_belong_to_the_callers_trace(tmp_path):
+    async with bank("a", "b", logs=lambda name: (DiskLog(tmp_path / name), None)) as nodes:
+        with recorded() as (tracer, finished), tracer.start_as_current_span("caller") as caller:
+            nodes.nodes["a"].sender.broadcast_message = partial(nodes.nodes["a"].sender.broadcast_message)  # no stream
+            await transfer(nodes.nodes["a"], account("b", 1), account("b", 2), 1)
+    calls = [span for span in finished() if span.name.endswith("BroadcastTransactionMessage")]
+    assert len(calls) >= 4  # the client's and the server's, of the Prepare and the Commit
+    assert {span.context.trace_id for span in calls} == {caller.get_span_context().trace_id}
 
 
 async def test_spans_of_an_aborted_transaction_show_the_abort_and_the_no_vote():

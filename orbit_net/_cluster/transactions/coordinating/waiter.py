@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import copy_context
 from typing import TYPE_CHECKING
 
 import anyio
@@ -18,12 +19,16 @@ if TYPE_CHECKING:
 
 
 class OutcomeWaiter:
-    """The future of a caller that is committing a transaction. It has events for the decision and for completion."""
+    """The future of a caller that is committing a transaction. It has events for the decision and for completion.
 
-    __slots__ = ("decided", "error", "finished", "identity", "refusal", "retryable", "state", "states")
+    ``context`` has the caller's context variables, for the messages of its transaction.
+    """
+
+    __slots__ = ("context", "decided", "error", "finished", "identity", "refusal", "retryable", "state", "states")
 
     def __init__(self, identity: TransactionId) -> None:
         self.identity = identity
+        self.context = copy_context()
         self.decided = anyio.Event()
         self.finished = anyio.Event()
         self.state: TransactionState | None = None
