@@ -9,7 +9,7 @@ import anyio
 
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, CoordinatorCore
 from orbit_net._cluster.transactions.core.effects import Effects
-from orbit_net._cluster.transactions.core.messages import TransactionState, Vote
+from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Prepare, TransactionState, Vote
 from orbit_net._cluster.transactions.core.refusals import refusal_in
 from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net._cluster.transactions.transaction_id import as_text
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from orbit_net._cluster.transactions.coordinating.dispatcher import Dispatcher
     from orbit_net._cluster.transactions.core.coordinator import CoordinatorEffects
+    from orbit_net._cluster.transactions.core.messages import TransactionMessage
     from orbit_net._cluster.transactions.core.transaction import Transaction
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._cluster.transactions.transport import BroadcastResult
@@ -65,6 +66,21 @@ class DispatchedCore(CoordinatorCore):
             if transaction.phase is not Phase.PREPARING:
                 break  # only the response that decides has effects
         return effects
+
+    def not_found(self, message: TransactionMessage, actor: AddressableReference, now: float) -> CoordinatorEffects:
+        """Record that a message has found no participant for an actor, such as one of a misspelt type.
+
+        If neither the Prepare nor the Abort finds one, it has nothing to undo, and would never acknowledge.
+        """
+        transaction, name = self.transactions.get(message.transaction_id), as_text(actor)
+        if transaction is None:
+            return Effects()
+        if isinstance(message, Prepare) and name not in transaction.uncertain:
+            transaction.absent = transaction.absent or set()
+            transaction.absent.add(name)
+        elif isinstance(message, Abort) and name in (transaction.absent or ()):
+            return self.acknowledge(Acknowledge(transaction.id, actor), now)
+        return Effects()
 
     def not_prepared(
         self, identity: TransactionId, actor: AddressableReference, error: OrbitError, result: BroadcastResult

@@ -21,7 +21,7 @@ from orbit_net._cluster.transactions.core.messages import Prepare
 from orbit_net._cluster.transactions.sending.internals import internals_of
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net._rpc.deadline import detached
-from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused
+from orbit_net.errors import ClusterError, NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -177,6 +177,15 @@ class Dispatcher:
 
     def __repr__(self) -> str:
         return f"<Dispatcher over {self._sender!r}>"
+
+
+def is_not_found(error: OrbitError, actor: AddressableReference) -> bool:
+    """Return whether the resolver or the actor's node knows no such participant. A node reports that only as text."""
+    if error.retryable:
+        return False
+    if isinstance(error, TransactionRefused):
+        return str(error).startswith(f"there is no transaction participant {actor} on ")
+    return isinstance(error, ClusterError)
 
 
 def _is_too_large(error: OrbitError) -> bool:
