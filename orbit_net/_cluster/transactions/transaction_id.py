@@ -181,6 +181,11 @@ class TransactionId(Hashed):
         return f"{self.id}@{self.coordinator}"
 
 
+def is_manual(identity: TransactionId) -> bool:
+    """Return whether a transaction is in no log of ours. Those of Orbit-RS differ only by their requests."""
+    return not (identity.log_id or identity.number)  # only a coordinator numbers its transactions
+
+
 def is_shared(identity: TransactionId) -> bool:
     """Return whether a transaction is that of a coordinator with replicas."""
     return SHARED_NUMBERS <= identity.number < _INT64 and 0 < identity.log_id < _INT64
