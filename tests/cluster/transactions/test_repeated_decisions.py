@@ -76,6 +76,27 @@ class Rows:
         await self.commit(transaction_id)
 
 
+class OneAtATime:
+    """A participant whose ``prepare`` waits for one lock, which only the holder's decision releases."""
+
+    def __init__(self):
+        self.lock, self.holder = anyio.Semaphore(1), None
+
+    async def prepare(self, transaction_id, operations, timeout):
+        await self.lock.acquire()
+        self.holder = transaction_id
+        await anyio.sleep(operations[0].operation_data)
+        return TransactionVote.yes()
+
+    async def commit(self, transaction_id):
+        if self.holder == transaction_id:
+            self.holder = None
+            self.lock.release()
+
+    async def abort(self, transaction_id, reason):
+        await self.commit(transaction_id)
+
+
 def slow_voter(seconds):
     return Ledger(lambda method: anyio.sleep(seconds if method == "prepare" else 0))
 
@@ -226,3 +247,29 @@ async def test_resent_decisions_log_an_outage_once(caplog):
     failures = [each for each in caplog.records if each.levelno >= logging.WARNING and each.exc_info]
     assert ledger.balance == 120
     assert 1 <= len(failures) <= 2  # by the requests, and by the service's own attempts
+
+
+async def test_order_that_is_cancelled_while_it_waits_for_a_lock_does_not_keep_it(caplog):
+    async with running("app", "other", "own") as world, anyio.create_task_group() as tasks:
+        world.registry.add(LEDGER, OneAtATime())
+        world.registry.add(SLOW, slow_voter(4))
+        tasks.start_soon(run_transaction, world.nodes["app"], {LEDGER: 0, SLOW: 1})
+        await anyio.sleep(1)
+        with anyio.move_on_after(1):
+            await run_transaction(world.nodes["other"], {LEDGER: 0})
+        with anyio.fail_after(3):
+            await run_transaction(world.nodes["other"], {LEDGER: 0})
+    assert "recovering()" not in caplog.text
+
+
+@pytest.mark.parametrize(("seconds", "warnings"), [(4, 0), (30, 1)])
+async def test_abort_that_is_held_for_long_logs_a_warning_with_the_remedy(seconds, warnings, caplog):
+    rows = Rows()
+    async with running("app", "own") as world:
+        world.registry.add(LEDGER, rows)
+        rows.errors = [ConnectionError()]
+        first = await by_hand(world, 1, Abort)
+        await by_hand(world, 2)
+        await anyio.sleep(seconds)
+    held = [record for record in caplog.records if "recovering()" in record.getMessage()]
+    assert [(each.levelname, str(first) in each.getMessage()) for each in held] == [("WARNING", True)] * warnings

@@ -8,6 +8,7 @@ It does not wait for a vote to be decided, which can take any time.
 from __future__ import annotations
 
 from contextlib import contextmanager
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -45,8 +46,10 @@ class Gaps:
         if self._branches.obstacles(name, decision):
             self._branches.record_decision(branch, decision)
             branch.due = anyio.current_time()
+            branch.held_since = min(branch.held_since, branch.due)
             self.held[name] = branch
             return False
+        branch.held_since = inf
         if self.held.get(name) is branch:
             del self.held[name]
         return True
