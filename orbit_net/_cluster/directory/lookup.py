@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -111,9 +112,13 @@ class Lookup:
             return False
 
     def nodes(self) -> list[NodeInfo]:
-        """Return the listed nodes, or an empty list if the directory has none."""
+        """Return the listed nodes, or none if the directory has no such collection.
+
+        A program's resolver may use the name ``nodes`` for anything else, such as a method.
+        """
         try:
-            return [info for info in getattr(self._directory, "nodes", ()) if isinstance(info, NodeInfo)]
+            listed = getattr(self._directory, "nodes", None)
+            return [info for info in listed if isinstance(info, NodeInfo)] if isinstance(listed, Iterable) else []
         except BaseException as error:  # noqa: BLE001 - likewise
             self._log_failure(error, "its nodes")
             return []
