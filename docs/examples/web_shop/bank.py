@@ -18,13 +18,15 @@ def pay(cursor: Any, operation: TransactionOperation) -> None:
     cursor.execute("SELECT FROM payments WHERE id = %s AND customer = %s AND amount = %s", payment)
     if cursor.rowcount:
         return
-    cursor.execute("INSERT INTO payments VALUES (%s, %s, %s)", payment)  # the primary key rejects a reused ID
     cursor.execute(
         "UPDATE accounts SET balance = balance - %s WHERE customer = %s AND balance >= %s",
         [data["amount"], customer, data["amount"]],
     )
     if not cursor.rowcount:
         raise TransactionRefused("not enough money")
+    cursor.execute("INSERT INTO payments VALUES (%s, %s, %s) ON CONFLICT DO NOTHING", payment)
+    if not cursor.rowcount:
+        raise TransactionRefused("another order has this ID")
 
 
 async def main() -> None:

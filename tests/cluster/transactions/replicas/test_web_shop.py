@@ -1,18 +1,11 @@
-"""The example ``web_shop`` and the guide's programs, under uvicorn and under load."""
+"""The example ``web_shop``, under uvicorn and under load."""
 
-import json
 import os
 import re
 import signal
-import subprocess
-import sys
-import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
-from http.client import HTTPConnection, HTTPException
+from contextlib import ExitStack, closing
 from itertools import cycle
 from pathlib import Path
-from threading import Event
 from urllib.parse import parse_qs, urlsplit
 from uuid import uuid4
 
@@ -20,66 +13,15 @@ import pytest
 
 from support.certificates import Authority
 from support.etcd_server import free_ports
-from support.shared_log import connect
-from support.timeouts import HANG
+from support.web_shops import DOCS, load, request, start, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.once, pytest.mark.posix("workers are killed by signals")]
-
-DOCS = Path(__file__).parents[4] / "docs"
-CALLERS = 6
 
 
 @pytest.fixture(autouse=True)
 def _frameworks():
     for name in ("fastapi", "uvicorn"):
         pytest.importorskip(name, reason=f"{name} is not installed")
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + HANG
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
-def request(port, method, path, body=None):
-    """Return the status of a request, or None without a response."""
-    with closing(HTTPConnection("127.0.0.1", port, timeout=HANG)) as connection:
-        try:
-            connection.request(method, path, json.dumps(body), {"content-type": "application/json"})
-            return connection.getresponse().status
-        except (OSError, HTTPException):
-            return None
-
-
-def start(stack, *arguments, **options):
-    process = stack.enter_context(subprocess.Popen([sys.executable, *map(str, arguments)], **options))
-    stack.callback(process.terminate)
-    return process
-
-
-@contextmanager
-def load(call):
-    """Repeat a call in several threads. Yield a function that waits for 50 more of them to succeed."""
-    is_over, successes = Event(), []
-
-    def repeat():
-        while not is_over.is_set():
-            if call():
-                successes.append(None)
-
-    def make_progress():
-        goal = len(successes) + 50
-        wait_until(lambda: len(successes) >= goal or any(caller.done() for caller in callers))
-
-    with ThreadPoolExecutor(CALLERS) as threads:
-        callers = [threads.submit(repeat) for _ in range(CALLERS)]
-        try:
-            yield make_progress
-        finally:
-            is_over.set()
-    for caller in callers:
-        caller.result()
 
 
 def connect_to(url):
@@ -149,46 +91,26 @@ def test_no_order_is_partial_or_repeated_when_workers_are_killed(server, tmp_pat
     assert not Path(parse_qs(urlsplit(urls[0]).query)["host"][0]).exists()
 
 
-def test_service_of_the_guide_scales_from_one_worker_to_four_and_back(server, tmp_path):
-    guide = (DOCS / "transports" / "shared-log.md").read_text("utf-8")
-    shop_port, bank_port, *ports = free_ports(6)
-    for name, program in re.findall(r"```py\n# (\S+)\n(.*?)```", guide, re.DOTALL):
-        (tmp_path / name).write_text(program.replace("50051", str(shop_port)).replace("50052", str(bank_port)), "utf-8")
-    names = [server.new_database(), server.new_database()]
-    environment = os.environ | {"SHOP_DATABASE": server.url(names[0]), "BANK_DATABASE": server.url(names[1])}
-    serving, statuses = ports[:1], []
+def test_repeated_order_is_not_reported_as_rejected_while_the_bank_is_silent(server):
+    port, shop_port, bank_port = free_ports(3)
+    folder, order_id = DOCS / "examples" / "web_shop", uuid4()
+    environment = os.environ | {"SHOP_ADDRESS": f"127.0.0.1:{shop_port}", "BANK_ADDRESS": f"127.0.0.1:{bank_port}"}
+    for side in ("shop", "bank"):
+        name = server.new_database()
+        server.sql((folder / f"{side}.sql").read_text("utf-8"), name)
+        environment[f"{side.upper()}_DATABASE"] = server.url(name)
 
-    def buy():
-        status = request(serving[len(statuses) % len(serving)], "POST", "/vouchers/ann")
-        statuses.append(status)
-        return status == 200
+    def put():
+        return request(port, "PUT", f"/orders/{order_id}", {"customer": "ann", "item": "lamp", "quantity": 1})
 
     with ExitStack() as stack:
-        shop, bank = (stack.enter_context(connect(server, name)) for name in names)
-        for database in (shop, bank):
-            database.run(re.search(r"```sql\n(.*?)```", guide, re.DOTALL)[1])
-
-        def start_worker(port):
-            options = "--port", port, "--log-level", "warning"
-            worker = start(stack, "-m", "uvicorn", "shop:app", *options, cwd=tmp_path, env=environment)
-            wait_until(lambda: request(port, "GET", "/") == 404)
-            return worker
-
-        start(stack, "bank.py", cwd=tmp_path, env=environment)
-        start_worker(ports[0])
-        with load(buy) as make_progress:
-            make_progress()
-            added = [start_worker(port) for port in ports[1:]]
-            serving[:] = ports
-            make_progress()
-            for worker in added:
-                worker.terminate()  # with requests in progress
-            serving[:] = ports[:1] * len(ports)
-            wait_until(lambda: all(worker.poll() is not None for worker in added))
-            make_progress()
-
-        wait_until(lambda: not shop.run("TABLE pg_prepared_xacts"))
-        assert set(statuses) <= {200, None}  # a stopped worker refuses the connection
-        bought = 10 * statuses.count(200)
-        assert shop.run("SELECT amount FROM accounts") == [[100_000 + bought]]
-        assert bank.run("SELECT amount FROM accounts") == [[100_000 - bought]]
+        bank = start(stack, "bank.py", cwd=folder, env=environment)
+        start(stack, "-m", "uvicorn", "shop:app", "--port", port, cwd=folder, env=environment)
+        wait_until(lambda: put() == 200)
+        bank.send_signal(signal.SIGSTOP)
+        try:
+            assert put() == 503
+        finally:
+            bank.send_signal(signal.SIGCONT)
+        wait_until(lambda: put() == 200)
+    assert server.sql("SELECT balance FROM accounts WHERE customer = 'ann'", name) == "999970"
