@@ -37,10 +37,8 @@ BOB = AddressableReference("Current", StringKey("bob"))
 
 
 async def transfer(node: TransactionNode, source: Any, target: Any, amount: int) -> None:
-    """Move money; the end of the block commits, an exception in it aborts."""
-    async with node.coordinator.transaction() as transaction:
-        await transaction.add_operation(source, "debit", {"amount": amount})
-        await transaction.add_operation(target, "credit", {"amount": amount})
+    """Move money, or raise."""
+    await node.coordinator.transact([(source, "debit", {"amount": amount}), (target, "credit", {"amount": amount})])
 
 
 async def main() -> None:

@@ -37,9 +37,9 @@ def account(customer: str) -> AddressableReference:
 
 async def order(shop: TransactionNode, customer: str, item: str, count: int) -> None:
     """Take items from the stock, and their price from the customer."""
-    async with shop.coordinator.transaction() as transaction:
-        await transaction.add_operation(STOCK, "change", {"key": item, "change": -count})
-        await transaction.add_operation(account(customer), "change", {"key": customer, "change": -count * PRICE})
+    take = STOCK, "change", {"key": item, "change": -count}
+    pay = account(customer), "change", {"key": customer, "change": -count * PRICE}
+    await shop.coordinator.transact([take, pay])
 
 
 @asynccontextmanager
