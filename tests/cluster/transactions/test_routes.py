@@ -8,12 +8,14 @@ import pytest
 
 from orbit_net.errors import ConfigurationError, TransactionAborted
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.proto.orbit.transactions import ExchangeRequestProto, ExchangeRequestsProto
+from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub, TransactionServiceStub
 from orbit_net.transactions import (
     DurableParticipant,
     DurableParticipants,
     Prepare,
     TransactionConfig,
+    TransactionMessageConverter,
     TransactionOperation,
 )
 from support.by_hand import CHECKING, LEDGER, SAVINGS, Ledger, Resolver, actor, prepare_of, run_transaction, running
@@ -49,6 +51,20 @@ def spy(monkeypatch, owner, name):
 
     monkeypatch.setattr(owner, name, record)
     return calls
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_own_participants_result_on_the_stream_is_brief_only_if_the_sender_accepts_that(is_announced):
+    prepare = prepare_of({LEDGER: 1})
+    request = ExchangeRequestProto(1, TransactionMessageConverter.to_proto(prepare), timeout_ms=1_000)
+    async with running("own") as world, world.pool() as pool:
+        world.registry.add(LEDGER, Ledger())
+        async with TransactionExchangeStub(await pool.get_connection("own:1")).exchange() as stream:
+            await stream.send_message(ExchangeRequestsProto("default:app", accepts_agreed=is_announced))
+            await stream.recv_message()
+            await stream.send_message(ExchangeRequestsProto("default:app", [request]), end=True)
+            [result] = (await stream.recv_message()).answers[0].results
+    assert (result.success, result.agreed, result.reply is None) == (True, is_announced, is_announced)
 
 
 async def test_setting_moves_only_the_coordinators_messages_to_the_stream(batches, monkeypatch):
