@@ -13,6 +13,10 @@ the next begins, and is atomic on each folder:
 So every state is always in some folder, and a log that opens has either all of its old states or all of its new ones.
 No plan is stored: a second run plans again from the folders, where equal copies in marked logs count as one. The marks
 name all logs, so that a repetition cannot omit one that has the only copy of a state.
+
+A finished move replaces each folder's list of hosts, to which a running node adds those of its resolver. A later move
+is refused without the folder of a listed host of a type that the given folders store or host. If only the new resolver
+has the host's type, it is refused if that host had states after the last move, and otherwise logs a warning.
 """
 
 from __future__ import annotations
