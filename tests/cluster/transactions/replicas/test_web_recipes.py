@@ -177,14 +177,14 @@ def test_celery_tasks_commit_or_return_the_refusal(server, tmp_path, pool):
 
 @pytest.mark.release
 @pytest.mark.parametrize("pool", ["prefork", "solo"])
-def test_celery_runs_no_task_without_a_replica(server, tmp_path, pool):
+def test_celery_worker_exits_without_running_a_task_if_its_database_is_missing(server, tmp_path, pool):
     with site_of(server, tmp_path) as site:
         site.run("-c", SEND_TASKS)
         command = "-m", "celery", "-A", "tasks", "worker", "--pool", pool, "-c", 1
         worker = site.start(*command, SHOP_DATABASE=server.url("missing"))
-        wait_until(lambda: worker.poll() is not None or site.output.count("exited with") >= 2)
+        assert worker.wait(HANG) != 0
         assert 'database "missing" does not exist' in site.output
-        assert "tasks.buy" not in site.output.replace(". tasks.buy", "")
+        assert "tasks.buy" not in site.output
 
 
 @pytest.mark.release
