@@ -9,6 +9,7 @@ import anyio
 import pytest
 from grpclib.const import Status
 
+from orbit_net._cluster.auth.node_token import NodeToken
 from orbit_net._rpc.http2 import ServerKeepaliveSettings
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 from orbit_net.directory import StaticNodeResolver
@@ -27,6 +28,7 @@ from orbit_net.proto.orbit.shared import (
     MessageProto,
 )
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import Server, ServerSettings
 from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, TransactionId, TransactionNode
 from support.raftmembers import CONFIG, running, stand
@@ -107,6 +109,24 @@ async def test_tonic_health_service_reports_serving_for_any_service_name():
             assert (await stub.check(request, timeout=10)).status == serving
             async with stub.watch(request, timeout=10) as states:
                 assert [state.status async for state in states] == [serving]
+
+
+@pytest.mark.parametrize("in_each_call", [False, True])
+async def test_tonic_ignores_a_nodes_token(in_each_call):
+    security = ClusterSecurity(secret=ClusterSecret("the secret of the cluster"), trusted=["127.0.0.0/8"])
+
+    async def authenticate(connection):
+        await security.prover(NodeId("n1"))(connection)  # tonic has no handshake, so later calls get no token
+        if in_each_call:
+            NodeToken(connection).attach()
+
+    async with (
+        tonic_server() as peer,
+        Channel(peer.target, settings=ChannelSettings(authenticate=authenticate)) as channel,
+    ):
+        for _ in range(3):
+            checked = await HealthServiceStub(channel).check(HealthCheckRequest(), timeout=HANG)
+            assert checked.status == HealthCheckResponseServingStatus.SERVING
 
 
 def asking(number, arguments, method="add"):

@@ -316,7 +316,7 @@ class Channel(compat.CallMaker, Openable):
             self.target,
             resolver,
             self._connectors,
-            self.settings,
+            self._connection_settings(),
             plan=self._configure(None),
             configure=self._configure,
             context_for=self._context_for,
@@ -332,6 +332,14 @@ class Channel(compat.CallMaker, Openable):
         self.context = self._call_context(codec, events, interceptors)
         """The state that all calls of this channel share."""
         compat.install()
+
+    def _connection_settings(self) -> ChannelSettings:
+        """Return the settings, with the authority of the calls if a handshake needs it: a proxy may route by it."""
+        authority = self._methods.authority.decode()
+        is_valid_setting = authority and authority.isascii() and authority.isprintable()  # a resolver's may not be
+        if self.settings.authenticate is None or not is_valid_setting:
+            return self.settings
+        return replace(self.settings, authority=authority)
 
     def _method_table(self, authority: str, content_type: bytes) -> MethodTable:
         make = MethodTable if self._web is None else self._web.method_table

@@ -286,6 +286,7 @@ class Dialer:
                 await changed.wait()
             if settings.authenticate is not None:
                 assert isinstance(connection, Connection)  # a web channel rejects this setting
+                connection._authority = settings.authority  # noqa: SLF001 - not public
                 await settings.authenticate(connection)
         except BaseException:
             # The connection runs in the channel's task group, which outlives this attempt.

@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
+from orbit_net._rpc.http2.metadata import NODE_TOKEN
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,7 +24,14 @@ _DECISIVE: Final = frozenset({b"te", b"content-length", b"grpc-status", b"grpc-e
 """Names whose values affect how the whole list is interpreted."""
 
 _PARSED: Final = frozenset(
-    {b"content-type", b"user-agent", b"grpc-accept-encoding", b"grpc-previous-rpc-attempts", b"grpc-message"}
+    {
+        b"content-type",
+        b"user-agent",
+        b"grpc-accept-encoding",
+        b"grpc-previous-rpc-attempts",
+        b"grpc-message",
+        NODE_TOKEN,
+    }
 )
 """Names whose values ``HeaderBlock.parsed`` may depend on, besides the decisive ones and binary metadata."""
 

@@ -23,6 +23,7 @@ from hpack.huffman_table import decode_huffman
 from hpack.table import HeaderTable
 
 from orbit_net._rpc.http2.header_block import Field, HeaderBlock
+from orbit_net._rpc.http2.metadata import NODE_TOKEN
 from orbit_net._rpc.http2.similar_blocks import ReferenceBlock
 from orbit_net.errors import RemoteProtocolError
 
@@ -183,10 +184,12 @@ _SMALL: Final = 512
 _METHOD: Final = 4
 """The length of the block prefix that distinguishes methods whose pseudo-headers are indexed."""
 
-# Values that must never be entered into a table, ours or a proxy's (RFC 7541 §7.1.3).
 _MAX_TEMPLATES: Final = 2_048
 """Cached encodings per connection. Each GET has a template of its own, as has each generated path."""
-_SECRET: Final = frozenset({b"authorization", b"cookie", b"proxy-authorization", b"set-cookie", b"x-api-key"})
+_SECRET: Final = frozenset(
+    {b"authorization", b"cookie", b"proxy-authorization", b"set-cookie", b"x-api-key", NODE_TOKEN}
+)
+"""Names whose values must never be entered into a table, ours or a proxy's (RFC 7541 §7.1.3)."""
 
 
 def list_size(fields: Sequence[Field]) -> int:
@@ -217,12 +220,18 @@ class HeaderTemplate:
 class HeaderEncoder:
     """Encodes our header lists for one connection. Call it in the order in which the blocks are sent."""
 
-    __slots__ = ("_encoded", "_encoder")
+    __slots__ = ("_common", "_encoded", "_encoder")
 
     def __init__(self) -> None:
         self._encoder = hpack.Encoder()
         self._encoder.header_table.dynamic_entries = TableEntries()  # type: ignore[assignment]
         self._encoded: dict[HeaderTemplate, tuple[bytes, bytes]] = {}
+        self._common = b""
+
+    def add_to_all(self, field: Field) -> None:
+        """Send ``field`` after the template's fields in each later block. It is cached with them."""
+        self._common = _literal(*field)
+        self._encoded.clear()
 
     def limit_table(self, peer_limit: int) -> None:
         """Follow the peer's SETTINGS_HEADER_TABLE_SIZE, up to our own limit."""
@@ -264,7 +273,8 @@ class HeaderEncoder:
         else:
             # hpack indexes whatever is not sensitive. Without room, what is in a table already is still referred to.
             fields = [(name, value, not _is_indexed(table, name, value)) for name, value in template.fields]
-        block = self._encoder.encode(fields[: template.pseudo]), self._encoder.encode(fields[template.pseudo :])
+        pseudo = self._encoder.encode(fields[: template.pseudo])
+        block = pseudo, self._encoder.encode(fields[template.pseudo :]) + self._common
         if _unchanged(table, before) and len(self._encoded) < _MAX_TEMPLATES:
             self._encoded[template] = block
         else:

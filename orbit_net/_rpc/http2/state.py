@@ -225,6 +225,10 @@ class ConnectionState:
             and self.next_stream_id <= MAX_STREAM_ID
         )
 
+    def give_up_stream_ids(self) -> None:
+        """Open no further stream on this client's connection. The open ones continue."""
+        self.next_stream_id = MAX_STREAM_ID + 2
+
     @property
     def exhausted(self) -> bool:
         """Whether no stream can ever be opened: the connection failed, or its IDs are used up (RFC 9113 §5.1.1)."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._rpc.codec.codec import MessageCodec, decode_steps
 from orbit_net._rpc.http2.peer_timeouts import StallBudget
+from orbit_net._rpc.server.node_tokens import NodeTokens
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -111,6 +112,7 @@ class ServerContext:
     """Limits the warnings about interceptors that neither continue a streaming call nor answer it."""
     truncated_errors: KeyedLogRateLimiter = field(default_factory=KeyedLogRateLimiter)
     """Limits the log of errors that exceed the client's limit, by method and dropped part."""
+    node_tokens: NodeTokens = field(default_factory=NodeTokens)
 
     @cached_property
     def raw(self) -> ServerContext:

@@ -13,7 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.http2.compression import accepted_by
 from orbit_net._rpc.http2.grpc_timeout import decode_timeout
-from orbit_net._rpc.http2.metadata import check_binary, decode_metadata
+from orbit_net._rpc.http2.metadata import NODE_TOKEN, check_binary, decode_metadata
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net._rpc.server.runner import run_routed
@@ -57,6 +57,8 @@ class RequestHead:
     rejection: Rejection | None = None
     defers_headers: bool = False
     """Whether reading a streamed request does not send the response headers."""
+    has_token: bool = False
+    """Whether a native request has a node's token."""
     is_essential: bool = field(init=False)
 
     def __post_init__(self) -> None:
@@ -86,11 +88,12 @@ def read_request(
     path = block.pseudo[b":path"].decode("latin-1")
     content_type = block.get(b"content-type") or b""
     handler = handlers.get(path, NO_HANDLER if routed or settings.hide_methods else None)
+    has_token = block.get(NODE_TOKEN) is not None
     rejection = _reject(block, content_type, path, handler, settings)
     if rejection is None and not custom_codec:
         rejection = _reject_subtype(content_type)
     if rejection is not None:
-        return RequestHead(path, handler, rejection=rejection)
+        return RequestHead(path, handler, rejection=rejection, has_token=has_token)
     user_agent = block.get(b"user-agent")
     accepts = accepted_by(block.get(b"grpc-accept-encoding"))
     try:
@@ -100,7 +103,7 @@ def read_request(
         if block.may_be_binary:
             check_binary(block.fields)
     except ValueError as error:
-        return RequestHead(path, handler, rejection=Rejection(Status.INTERNAL, str(error)))
+        return RequestHead(path, handler, rejection=Rejection(Status.INTERNAL, str(error)), has_token=has_token)
     return RequestHead(
         path,
         handler,
@@ -110,6 +113,7 @@ def read_request(
         accepts,
         settings.compression if settings.compression in accepts else None,
         parse_count(block.get(b"grpc-previous-rpc-attempts")),
+        has_token=has_token,
     )
 
 
