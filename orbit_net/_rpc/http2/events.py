@@ -5,7 +5,7 @@ They are not frozen, because creating a frozen dataclass costs twice as much.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class StreamFailed(Event):
     """A stream failed without affecting the connection. No more events follow for it.
 
     ``reset``: RST_STREAM is already queued. ``unprocessed``: the peer's application never saw the call (GOAWAY, RFC
-    9113 §6.8), so it is safe to retry.
+    9113 §6.8), so it is safe to retry. ``truncated``: it ended inside a message, and without trailers.
     """
 
     stream_id: int
@@ -87,6 +87,7 @@ class StreamFailed(Event):
     reason: str
     reset: bool = False
     unprocessed: bool = False
+    truncated: bool = field(default=False, compare=False)
 
 
 @dataclass(slots=True)

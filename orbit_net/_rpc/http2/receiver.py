@@ -392,7 +392,7 @@ class Receiver:
         elif not stream.deframer.between_messages:
             self._stop_reading(stream)
             reason = "the stream ended in the middle of a message"
-            self.events.append(StreamFailed(stream.id, Status.INTERNAL, reason))
+            self.events.append(StreamFailed(stream.id, Status.INTERNAL, reason, truncated=True))
         elif (headers := stream.bodiless) is not None and headers.get(b"grpc-status") is not None:
             # A trailers-only response whose END_STREAM came in an empty DATA frame, as some proxies forward it.
             self.events.append(TrailersReceived(stream.id, headers))

@@ -8,7 +8,7 @@ from grpclib.const import Cardinality
 from hyperframe.frame import GoAwayFrame, HeadersFrame, RstStreamFrame
 
 from orbit_net.client import ChannelSettings, MethodConfig, RetryPolicy, ServiceConfig
-from orbit_net.errors import RpcError
+from orbit_net.errors import CallReset, RpcError
 from orbit_net.status import STATUS_BY_NUMBER, Status
 from support.rawpeer import OK_HEADERS, OK_TRAILERS, message, scripted
 from support.settle import turns
@@ -267,6 +267,28 @@ async def test_response_ending_without_trailers_is_unknown():
     error = await error_of(answer)
     assert error.status is Status.UNKNOWN
     assert "without grpc-status" in error.message
+
+
+@pytest.mark.parametrize(
+    ("body", "trailers", "kind", "status"),
+    [
+        (b"", None, CallReset, Status.UNKNOWN),
+        (message(b"x"), None, CallReset, Status.UNKNOWN),
+        (message(b"x"), [("x-other", "1")], CallReset, Status.UNKNOWN),
+        (message(b"xyz")[:-1], None, CallReset, Status.INTERNAL),
+        (message(b"x"), [("grpc-status", "2")], RpcError, Status.UNKNOWN),
+        (message(b"xyz")[:-1], OK_TRAILERS, RpcError, Status.INTERNAL),
+    ],
+)
+async def test_only_a_response_that_ends_without_a_status_is_a_call_reset(body, trailers, kind, status):
+    def answer(peer, stream_id):
+        yield peer.headers(stream_id, OK_HEADERS)
+        yield peer.data(stream_id, body, end=trailers is None)
+        if trailers is not None:
+            yield peer.headers(stream_id, trailers, end=True)
+
+    error = await error_of(answer)
+    assert (type(error), error.status) == (kind, status)
 
 
 @pytest.mark.parametrize(

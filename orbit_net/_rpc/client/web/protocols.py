@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from urllib.parse import quote
 
 from orbit_net._base.strict_json import read_json
-from orbit_net._rpc.client.web.stream import WebClientStream, headers_too_large
+from orbit_net._rpc.client.web.stream import TruncatedResponse, WebClientStream, headers_too_large
 from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate, zstd
 from orbit_net._rpc.http2.compression import ZSTD, accept_header, accepted_with, decompress, stored
 from orbit_net._rpc.http2.deframer import CompressedMessage, Deframer, MessageError, pack_prefix
@@ -199,9 +199,9 @@ class _Enveloped(Adapter):
         if self._foreign:
             raise self._foreign_error()
         if not envelopes.between_messages:
-            raise MessageError(Status.INTERNAL, "the response ended in the middle of a message")
+            raise TruncatedResponse(Status.INTERNAL, "the response ended in the middle of a message")
         if not envelopes.last:
-            raise MessageError(Status.INTERNAL, f"the {self.name} response ended without a status")
+            raise TruncatedResponse(Status.INTERNAL, f"the {self.name} response ended without a status")
         [data] = envelopes.found
         return self._read_status(self._inflate_status(data) if envelopes.last & 1 else data)
 

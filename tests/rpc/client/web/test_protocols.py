@@ -13,7 +13,7 @@ from orbit_net.client import Channel, RawMetadata, WebProtocol
 from orbit_net.codec import JsonCodec
 from orbit_net.compiler import load_protos
 from orbit_net.details import RetryInfo, RichStatus
-from orbit_net.errors import RpcError
+from orbit_net.errors import CallReset, RpcError
 from orbit_net.status import Status
 from support.echo import EchoStub, RawCodec
 from support.http_server import envelope, response, scripted
@@ -40,6 +40,13 @@ async def error_for(answer, protocol, *, streaming=False):
             _ = [each async for each in stub.count(b"")] if streaming else await stub.unary(b"")
     assert len(server.heads) == 1
     return caught.value
+
+
+@pytest.mark.parametrize(("protocol", "content_type"), [("grpc-web", WEB), ("connect", STREAM)])
+@pytest.mark.parametrize("body", [envelope(b"ab"), envelope(b"ab")[:-1]], ids=["after a message", "inside one"])
+async def test_body_that_ends_without_a_status_is_a_call_reset(protocol, content_type, body):
+    error = await error_for(response(body, content_type), protocol, streaming=True)
+    assert (type(error), error.status) == (CallReset, Status.INTERNAL)
 
 
 FOREIGN = {
