@@ -90,6 +90,19 @@ async def test_download_reaches_a_slow_client(api, caplog, reader, total, stream
     assert events == [{"event": "downloaded", "rows": each}] * streams
 
 
+async def test_bursts_on_eight_streams_reach_a_client_that_lags(api, caplog):
+    class Bursts(api.services.RowsBase):
+        async def download(self, request):
+            for row in rows(api, request.rows):
+                if row.number % 12 == 1:
+                    await anyio.sleep(0.09)
+                yield row
+
+    async with serving(Bursts(), caplog) as target:
+        events = await tonic("download", target, rows=96, streams=8, adaptive="true", lag=1, lag_count=1)
+    assert events == [{"event": "downloaded", "rows": 96}] * 8
+
+
 async def test_quiet_feed_survives_a_client_that_reads_its_backlog(api, caplog):
     async with serving(source(api, stays_open=True), caplog) as target:
         events = await tonic("download", target, rows=BACKLOG["count"], **BACKLOG)
