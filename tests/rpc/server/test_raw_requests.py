@@ -331,6 +331,19 @@ async def test_rejected_request_reset_in_the_same_read_affects_no_other_call(why
     assert not caplog.records
 
 
+async def test_connection_that_is_closed_for_a_flood_is_logged_as_a_warning(caplog):
+    async with raw_client(settings=ServerSettings(flood=FloodLimits(resets=5))) as (server, peer):
+        frames = []
+        for stream_id in range(1, 41, 2):
+            frames += peer.headers(stream_id, request_headers("/test.Echo/Chat")), peer.reset(stream_id, 8)
+        await peer.send(b"".join(frame.serialize() for frame in frames))
+        await peer.read(GoAwayFrame)
+        await until(lambda: not server.connections)
+    [record] = caplog.records
+    assert record.levelname == "WARNING"
+    assert "more than 5 streams were reset (FloodLimits.resets)" in record.message
+
+
 @pytest.mark.once
 async def test_oversized_request_reset_in_the_same_read_affects_no_other_call(caplog):
     async with raw_client(Echo(), settings=ServerSettings(max_receive_message=10)) as (server, peer):
