@@ -82,6 +82,7 @@ from orbit_net._rpc.client.retry.attempt_timeout import (
     DEADLINE_MESSAGE,
     AttemptTimeout,
     error_by,
+    final_message,
     final_status,
     is_reached,
     outcome_by,
@@ -137,6 +138,7 @@ class CallState(IntEnum):
 
 # Hot path: on Python 3.11, looking a member up on its enum costs as much as a function call.
 _IDLE, _PICKING, _ACTIVE, _BACKOFF, _FAILED, DELIVERED, _CLOSED = CallState
+_OK: Final = Status.OK
 _CANCELLED: Final = Status.CANCELLED
 
 _ABORTED: Final = Failure(Status.CANCELLED, "the request iterator failed", urgent=True)
@@ -758,8 +760,10 @@ class Call:
             status = final_status(stream, self.failure, self.attempt_deadline)
             if self.pooled is not None:
                 self.pooled.check_response(stream)  # the application may never have read it
-                if status is _CANCELLED and self._was_ended_by_server:
-                    status = Status.UNKNOWN  # an error: to a pool, CANCELLED means that the caller has left
+                if status is not _OK:
+                    self.pooled.note_error(self._method.path, final_message(stream, self.failure))
+                    if status is _CANCELLED and self._was_ended_by_server:
+                        status = Status.UNKNOWN  # an error: to a pool, CANCELLED means that the caller has left
             watcher.ended(status)
         delivered = self.state >= DELIVERED
         if not (delivered and stream is not None and stream.ended and not stream.inbox):

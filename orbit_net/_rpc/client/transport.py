@@ -103,6 +103,9 @@ class PoolTransport(StreamSource[PendingCall], Protocol):
     def retries(self) -> ChannelRetries:
         """The retry state of the channel on which the call was counted when it started."""
 
+    def note_error(self, method: str, message: str | None) -> None:
+        """Record the method and status message of a call that ends without OK."""
+
     def check_response(self, stream: AttemptStream | None) -> None:
         """Report a success to the circuit breaker if the server has responded on ``stream``. Idempotent."""
 

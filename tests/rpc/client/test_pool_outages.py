@@ -43,6 +43,8 @@ class Sleeper(Echo):
         self.starts.append(anyio.current_time())
         if request == b"cancel":
             current_call().abort(Status.CANCELLED)
+        if request == b"down":
+            current_call().abort(Status.UNAVAILABLE, "Ada's shard is\ndown")
         await anyio.sleep(float(request))
         return request
 
@@ -370,3 +372,13 @@ async def test_closing_the_pool_does_not_open_a_circuit(caplog):
         tasks.start_soon(together, 5, site.stub.unary, b"inf")
         await anyio.sleep(1)
     assert caplog.records == []
+
+
+async def test_breakers_warning_names_the_method_and_message_but_other_callers_get_neither(caplog):
+    async with pooled() as site:
+        for _ in range(BreakerPolicy().failures):
+            with pytest.raises(RpcError, match="shard"):
+                await site.stub.unary(b"down")
+        with pytest.raises(RpcError, match=r"the last one: a call ended with UNAVAILABLE$"):
+            await site.stub.unary(b"0")
+    assert """a call ended with UNAVAILABLE (/test.Echo/Unary: "Ada's shard is\\ndown")""" in caplog.text

@@ -131,7 +131,7 @@ class Endpoint:
         self.breaker: CircuitBreaker | None = None
         if context.breaker is not None:
             self.breaker = CircuitBreaker(context.breaker, self._on_breaker_change)
-            self._cause = ""
+            self._cause = self._detail = ""
             self._log_limiter = KeyedLogRateLimiter()
             self.probe_queue = ProbeQueue(self, self.breaker)
             self._prober = Prober(self, self.breaker)
@@ -177,12 +177,15 @@ class Endpoint:
         for probe, attempt in list(self.probes.items()):
             probe.check_response(attempt.stream)
 
-    def failed(self, ticket: int, now: float, cause: str, *, is_timeout: bool = False) -> None:
-        """Record a probe or call that got no response. If the circuit opens, schedule the background probe."""
+    def failed(self, ticket: int, now: float, cause: str, *, detail: str = "", is_timeout: bool = False) -> None:
+        """Record a probe or call that got no response. If the circuit opens, schedule the background probe.
+
+        Rejected calls get the ``cause``. Only the log gets the ``detail``, which may be about another user's request.
+        """
         assert self.breaker is not None
         if self.context.is_closed():  # the pool itself has ended the call
             return
-        self._cause = cause
+        self._cause, self._detail = cause, detail
         self.breaker.failed(ticket, now, is_timeout=is_timeout)
         self._prober.schedule()
 
@@ -200,7 +203,7 @@ class Endpoint:
                 self._log_limiter.level(after, now),
                 "the circuit breaker for %s is open and rejects calls, after repeated failures; the last one: %s",
                 name,
-                self._cause,
+                self._cause + self._detail,
                 extra={"peer": name},
             )
         elif after is _CLOSED:

@@ -3,6 +3,9 @@
 A frozen process or a black-holed host leaves its connections open, so a READY connection proves nothing. The check is
 an empty SETTINGS frame. Every peer must acknowledge that (RFC 9113 §6.5.3), and unlike a PING it does not count against
 the server's keepalive policy. Any input counts as the response.
+
+The pool checks when an open circuit's isolation ends, and halfway to the timeout of a transaction message. A proxy that
+terminates HTTP/2 responds in the peer's place.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from orbit_net._base.actor_methods import ACTOR_METHODS
 from orbit_net._base.aio.failing_loops import count_failure
 from orbit_net._base.public import set_module
+from orbit_net._base.validation import shown
 from orbit_net._rpc.client.betterproto_compat import CallMaker
 from orbit_net._rpc.client.lifecycle import Call
 from orbit_net._rpc.client.pool.breaker import BreakerState
@@ -52,6 +53,7 @@ class PooledCall:
         "_began",
         "_check",
         "_endpoint",
+        "_error",
         "_hedged",
         "_is_for_actor",
         "_is_held",
@@ -198,6 +200,10 @@ class PooledCall:
         # The check that was due halfway is left out if another has just been answered.
         return liveness.has_input_since(self._submitted_at) or (self._check is not None and liveness.is_responsive)
 
+    def note_error(self, method: str, message: str | None) -> None:
+        """Keep what the circuit breaker's warning says about this call. It precedes each :meth:`ended` without OK."""
+        self._error = method, message
+
     def _judge_failure(self, ticket: int, status: Status | None, now: float) -> None:
         """Report a call that did not end with OK to the circuit breaker."""
         breaker = self._endpoint.breaker
@@ -209,7 +215,10 @@ class PooledCall:
             breaker.succeeded(ticket)
         else:
             cause = str(self.last_error or f"a call ended with {status.name}")
-            self._endpoint.failed(ticket, now, cause, is_timeout=is_timeout)
+            method, message = self._error
+            has_detail = message and self.last_error is None
+            detail = f" ({method}: {shown(message)})" if has_detail else f" ({method})"
+            self._endpoint.failed(ticket, now, cause, detail=detail, is_timeout=is_timeout)
 
     def check_response(self, stream: AttemptStream | None) -> None:
         """Count a streaming call as a success for the circuit breaker if the server has responded. Idempotent.

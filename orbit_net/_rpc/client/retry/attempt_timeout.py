@@ -78,6 +78,16 @@ def final_status(stream: AttemptStream | None, failure: Failure | None, deadline
     return outcome_by(stream, deadline).status if status is _CANCELLED else status  # hot path: saves a function call
 
 
+def final_message(stream: AttemptStream | None, failure: Failure | None) -> str | None:
+    """Return the message that goes with :func:`final_status`, if there is one."""
+    failure = failure or (None if stream is None else stream.failure)
+    if failure is not None:
+        return failure.message
+    if stream is None or not stream.ended:
+        return None
+    return outcome_of(stream.trailers, stream.headers).message
+
+
 class AttemptTimeout:
     """Limits each attempt of a call to ``seconds``, including its wait for a connection.
 
