@@ -83,7 +83,7 @@ class LinkSettings:
         timeout: The default limit for an invocation, over all attempts.
         max_pending: Maximum invocations queued or in flight per link. Further callers wait.
         max_queued: Maximum unsent bytes per link. Further callers wait.
-        max_message: Maximum bytes of the arguments and of the result; use the same on all nodes. The default is below
+        max_message: Maximum characters of the arguments and the result; use the same on all nodes. The default is below
             gRPC's usual 4 MiB, since an oversized message ends the whole stream. Servers with actor services accept 16
             MiB unless their settings allow more.
         max_attempts: Maximum deliveries of an idempotent invocation over one link.

@@ -2,8 +2,8 @@
 
 A result exists before its size is known, and its method has already run. So the limits work in this order:
 
-1. A stream with a large backlog reads no further requests (:attr:`Backlog.is_full`). The invocations that are already
-   running can still add to the backlog, as when all of them wait for the same query.
+1. A stream with a large backlog reads no further requests (:attr:`Backlog.is_full`, about 21 MiB by default). The
+   invocations that are already running can still add to the backlog, as when all wait for the same query.
 2. A stream whose peer has stopped reading loses its large results, the newest first, while all backlogs together
    exceed ``Budget.max_stalled``. It has stopped if no byte was sent for ``PeerTimeoutSettings.stall``, or for
    :data:`_SHORT_STALL` once half of the limit below is in use.

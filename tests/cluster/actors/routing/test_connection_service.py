@@ -1,5 +1,7 @@
 """The connection service, and its wire compatibility with Orbit-RS."""
 
+from pathlib import Path
+
 import anyio
 import pytest
 
@@ -261,3 +263,31 @@ async def test_actor_message_without_source_or_target_node_is_decoded():
     message = MessageProto(message_id=1, content=MessageContentProto(info_request=ConnectionInfoRequestProto()))
     read = MessageConverter.from_proto(message)
     assert (read.source, read.target, read.attempts) == (None, None, 0)
+
+
+@pytest.mark.parametrize(
+    ("result", "arrives", "warns"),
+    [("x" * 100, True, False), ("語" * 33, True, False), ("語" * 34, True, True), ("x" * 101, False, False)],
+    ids=["ASCII", "99 bytes", "102 bytes", "101 characters"],
+)
+async def test_result_that_exceeds_max_message_only_in_bytes_is_sent_with_a_warning(result, arrives, warns, caplog):
+    service = OrbitConnectionService(NodeId("n1"), lambda _: result, max_message=100)
+    async with ChannelFor([service]) as channel:
+        replies = [reply async for reply in ConnectionServiceStub(channel).open_stream([invocation(1), invocation(2)])]
+    assert [reply.content.invocation_response is not None for reply in replies] == [arrives] * 2
+    assert caplog.text.count("has 102 bytes, which exceeds max_message (100)") == warns
+
+
+async def test_request_that_a_drain_rejects_gets_the_reply_that_the_manual_quotes():
+    actors = Actors()
+    service = OrbitConnectionService(NodeId("a"), actors.invoke)
+    async with ChannelFor([service]) as channel, ConnectionServiceStub(channel).open_stream() as stream:
+        await stream.send_message(invocation(1, "wait"))
+        await until(lambda: actors.running)
+        service.finish()
+        await stream.send_message(invocation(2))
+        text = (await stream.recv_message()).content.error.description
+        actors.gate.set()
+        assert [reply.message_id async for reply in stream] == [1]
+    assert actors.begun == 1
+    assert f"`{text}`" in (Path(__file__).parents[4] / "docs/transports/streams.md").read_text("utf-8")
