@@ -49,7 +49,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	-k 'not (600 and trio or every_module)'
 
 .PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills floods costs timed mutants wallets \
-	silence demo-etcd threads eager uvloop pure interop grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
+	silence demo-etcd threads eager uvloop pure interop proxies grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
 	web-clients manual-layout web-channel windows oldest
 
 ## Longer checks (SHORT=1 shortens them, as the gate and the release check do):
@@ -174,6 +174,9 @@ pure: .venv/installed dist/wheel ## check that the built wheel, and the environm
 
 interop: .venv-full/group-integrations node-tools go-programs tonic-peer ## test against other gRPC implementations
 	$(BIN)/pytest $(PARALLEL) tests/interop --ignore=$(ADAPTER)
+
+proxies: .venv-full/installed ## test the manual's configurations of HAProxy, Caddy and nginx
+	@$(call isolated,$(BIN)/pytest -q tests/interop/proxies)
 
 grpcio-pure: ## run make grpcio with pure-Python protobuf behind our codec
 	PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python ORBIT_NET_PB2_CODEC=always $(MAKE) grpcio $(call pick,-o grpcio-suite)
