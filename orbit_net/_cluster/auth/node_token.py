@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 from anyio.abc import SocketAttribute
 
 from orbit_net._rpc.http2.events import TrailersReceived
-from orbit_net._rpc.http2.metadata import NODE_PORT, NODE_TOKEN, UNKNOWN_TOKEN
+from orbit_net._rpc.http2.metadata import NODE_SOCKET, NODE_TOKEN, UNKNOWN_TOKEN
+from orbit_net._rpc.server.node_tokens import socket_ends
 from orbit_net._rpc.transport.sockets.loss import attribute_of
 
 if TYPE_CHECKING:
@@ -32,9 +33,8 @@ class NodeToken:
 
     def handshake_fields(self) -> list[Field]:
         """Return the headers by which a handshake registers the token."""
-        address = attribute_of(self._connection.attributes, SocketAttribute.local_address)
-        port = address[1] if isinstance(address, tuple) else 0
-        return [self._field, (NODE_PORT, b"%d" % port)]
+        own_address = attribute_of(self._connection.attributes, SocketAttribute.local_address)
+        return [self._field, (NODE_SOCKET, socket_ends(own_address, self._connection.peer.address) or b"none")]
 
     def attach(self) -> None:
         """Send the token with each later call, and retire the connection if the server no longer knows it."""

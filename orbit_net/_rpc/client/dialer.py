@@ -65,7 +65,9 @@ class Connectors:
         self.hosts = KnownHosts()
         # A custom connector's destination is unknown, so its connections are never shared with other channels.
         opener = dial if connector is None else object()
-        self._shared = (opener, proxy, settings.wire(), settings.upkeep(), settings.connect_timeout, settings.backoff)
+        hook = _hashable(settings.authenticate)  # a connection has the identity that its hook has proved
+        timing = settings.upkeep(), settings.connect_timeout, settings.backoff
+        self._shared = (opener, proxy, hook, settings.wire(), *timing)
 
     def connector(self, address: Address, server_name: str | None = None, name: str | None = None) -> Connector:
         """Return a connector for ``address``.
@@ -113,6 +115,15 @@ class Connectors:
         """Return a key that is equal for endpoints whose connections are interchangeable."""
         tls = None if self._tls is None else (self._tls, endpoint.server_name)
         return endpoint.addresses, tls, self._shared, None if self._web is None else self._web.protocol
+
+
+def _hashable(value: object) -> Hashable:
+    """Return a program's object, or its ID if it cannot be hashed."""
+    try:
+        hash(value)
+    except TypeError:
+        return id(value)
+    return value
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_net._cluster.auth.node_token import NodeToken
 from orbit_net._rpc.server import node_tokens
-from orbit_net.client import Channel, ChannelSettings, ConnectionPool
+from orbit_net.client import Channel, ChannelSettings, ConnectionPool, RoundRobin, SubchannelPool
 from orbit_net.errors import NetworkError, RpcError
 from orbit_net.health import OrbitHealthService
 from orbit_net.model import NodeId
@@ -93,8 +93,8 @@ class Deployment:
 
     async def start_server(self):
         security = ClusterSecurity(secret=SECURITY.secret)
-        server = await self._stack.enter_async_context(Server([security.service, self.service]))
-        [self.target] = await server.listen("127.0.0.1:0")
+        self.server = await self._stack.enter_async_context(Server([security.service, self.service]))
+        [self.target] = await self.server.listen("127.0.0.1:0")
         await self.reconnect_proxy()
 
     async def reconnect_proxy(self):
@@ -163,6 +163,25 @@ async def test_token_of_a_direct_connection_counts_on_no_other():
         other = await deployment.channel(target=deployment.target)
         assert await status_as(A, other, metadata=copied) is Status.UNAVAILABLE
         assert deployment.service.calls[1].peer.identity is None
+
+
+async def test_only_a_direct_connection_has_the_identity_as_a_whole():
+    async with deployed() as deployment:
+        direct = await deployment.channel(A, target=deployment.target)
+        assert [await status_as(claimed, direct) for claimed in (A, B)] == [Status.OK, Status.PERMISSION_DENIED]
+        assert await status_as(B, await deployment.channel(B)) is Status.OK
+        assert {connection.peer.identity for connection in deployment.server.connections} == {A, None}
+
+
+async def test_channels_of_one_subchannel_pool_share_a_connection_only_with_the_same_identity():
+    async with deployed() as deployment, SubchannelPool() as shared, AsyncExitStack() as stack:
+        for node in (A, B, None, A):
+            settings = ChannelSettings(authenticate=node and SECURITY.prover(node))
+            channel = Channel(deployment.target, settings=settings, balancing=RoundRobin(), subchannels=shared)
+            await stack.enter_async_context(channel)
+            assert await status_as(None, channel) is Status.OK
+        assert [call.peer.identity for call in deployment.service.calls] == [A, B, None, A]
+        assert len(shared.subchannels) == 3
 
 
 @needs_loopback_range
