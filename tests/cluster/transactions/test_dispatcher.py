@@ -3,9 +3,17 @@
 import anyio
 import pytest
 
-from orbit_net.errors import TransactionAborted
+from orbit_net.errors import CallReset, TransactionAborted
 from orbit_net.model import NodeId
-from orbit_net.transactions import Commit, GrpcTransactionMessageSender, Prepare, TransactionCoordinator
+from orbit_net.status import Status
+from orbit_net.transactions import (
+    BroadcastResult,
+    Commit,
+    Delivery,
+    GrpcTransactionMessageSender,
+    Prepare,
+    TransactionCoordinator,
+)
 from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, Resolver, run_transaction, running
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
@@ -51,6 +59,21 @@ async def test_slow_participant_is_released_before_the_caller_learns_of_a_no_vot
         with pytest.raises(TransactionAborted, match="not enough"):
             await run_transaction(world.nodes["app"], {LEDGER: 1, CHECKING: -500})
         assert ledger.prepared == {}
+
+
+async def test_prepare_whose_response_a_proxy_has_cut_off_is_retried():
+    async def cut_off_the_first(targets, message, **options):
+        result = await original(targets, message, **options)
+        if errors:
+            return BroadcastResult(dict.fromkeys(targets, Delivery(errors.pop())))
+        return result
+
+    errors = [CallReset(Status.UNKNOWN, "the response ended without grpc-status")]
+    async with running("app", "b") as world:
+        sender = world.nodes["app"].sender
+        original, sender.broadcast_message = sender.broadcast_message, cut_off_the_first
+        await world.nodes["app"].coordinator.transact([(CHECKING, "add", -30)])
+        assert (errors, world.balance(CHECKING)) == ([], 70)
 
 
 async def test_timeout_names_only_the_participant_that_has_not_voted(warm_up):

@@ -21,7 +21,15 @@ from orbit_net._cluster.transactions.core.messages import Prepare
 from orbit_net._cluster.transactions.sending.internals import internals_of
 from orbit_net._cluster.transactions.transport import BroadcastResult, Delivery, check_result
 from orbit_net._rpc.deadline import detached
-from orbit_net.errors import ClusterError, NetworkError, OrbitError, OrbitTimeout, RpcError, TransactionRefused
+from orbit_net.errors import (
+    CallReset,
+    ClusterError,
+    NetworkError,
+    OrbitError,
+    OrbitTimeout,
+    RpcError,
+    TransactionRefused,
+)
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -171,6 +179,8 @@ class Dispatcher:
         if isinstance(error, OrbitTimeout):
             actors = [other for other, delivery in result.deliveries.items() if delivery.error is error]
             return f"no vote from {self.describe(transaction_id, actors)}: {error}", error.retryable
+        if isinstance(error, CallReset):  # a proxy reports a lost node like this
+            return f"lost the response of the node of {actor}: {error}", True
         if isinstance(error, RpcError) and (error.http_status is not None or not isinstance(error, NetworkError)):
             return f"the node of {actor} refused the Prepare: {error}", error.retryable
         return f"failed to reach {actor}: {error}", error.retryable
