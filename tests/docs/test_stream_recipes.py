@@ -2,6 +2,7 @@
 
 import random
 import re
+from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -9,6 +10,9 @@ import anyio
 import pytest
 
 from orbit_net.errors import CallReset, RpcError
+from orbit_net.health import OrbitHealthService
+from orbit_net.proto.orbit.shared import HealthCheckRequest
+from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.server import current_call
 from orbit_net.status import Status
 from orbit_net.testing import ChannelFor
@@ -79,3 +83,16 @@ async def test_subscriber_stops_at_a_status_of_internal():
             current_call().abort(Status.INTERNAL, "a bug")
 
     assert await followed(Broken()) == ([1], Status.INTERNAL)
+
+
+async def test_health_service_of_the_manual_learns_that_a_watcher_has_come_and_gone():
+    page = (Path(__file__).parents[2] / "docs/transports/health.md").read_text("utf-8")
+    [code] = re.findall(r"```py\n(class Health\(.*?)```", page, re.DOTALL)
+    names = {**globals(), "aclosing": aclosing, "OrbitHealthService": OrbitHealthService, "watchers": set()}
+    exec(code, names)
+    async with ChannelFor([names["Health"]()]) as channel:
+        async with HealthServiceStub(channel).watch(HealthCheckRequest()) as responses:
+            assert (await anext(responses)).status.name == "SERVING"
+            assert len(names["watchers"]) == 1
+        await anyio.sleep(30)
+        assert names["watchers"] == set()

@@ -31,7 +31,7 @@ class Replica:
     async def transact(self, operations: Iterable[Any]) -> Mapping[AddressableReference, str]:
         """Commit the operations, or raise."""
         if self.coordinator is None:
-            raise TransactionAborted("the replica is not running", retryable=True)
+            raise TransactionAborted("the replica is waiting for its log, or has not been started", retryable=True)
         return await self.coordinator.transact(operations, within=RETRY_FOR)
 
     @asynccontextmanager
