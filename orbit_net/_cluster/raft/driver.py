@@ -531,6 +531,13 @@ class Driver:
         return not self.stopped and self.core.role is Role.LEADER
 
     @property
+    def is_held_back(self) -> bool:
+        """Whether this node would start an election, but for the outdated membership of a log that it is copying."""
+        core, internals = self.core, self.core_internals
+        is_due = internals.timer.expired and core.leader is None and core.id in core.log.voters
+        return is_due and core.newcomer and internals.candidacy.is_outdated
+
+    @property
     def is_new_leader(self) -> bool:
         """Whether this node is the leader, but its state machine may still lack acknowledged writes.
 

@@ -197,6 +197,7 @@ class StateChangePublisher:
         self._emitted: tuple[object, ...] = ()
         self._node = node
         self._joining = False
+        self._is_held_back = False
 
     def look(self, driver: Driver, router: MessageRouter) -> None:
         """Publish any change made by the last driver turn."""
@@ -206,6 +207,8 @@ class StateChangePublisher:
             self._joining = True
             text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
             _log.warning(text, self._node, min(with_log))
+        if core.newcomer:
+            self._warn_if_held_back(driver)
         membership, eligibility = core.log.membership, core.eligibility
         seen = membership, eligibility.logless, eligibility.newcomers, core.role, core.term, core.leader, driver.stopped
         # Fast path: most turns only replicate entries.
@@ -228,6 +231,20 @@ class StateChangePublisher:
             listener()
         if observed.raft is not None and not driver.stopped:
             self._emit(observed.raft, core.role.value, core.term, core.leader)
+
+    def _warn_if_held_back(self, driver: Driver) -> None:
+        """Warn once for each time that a node loses its leader and may not start an election."""
+        if driver.core.leader is not None:
+            self._is_held_back = False
+        elif not self._is_held_back and driver.is_held_back:
+            self._is_held_back = True
+            _log.warning(
+                "%s starts no Raft election: it is catching up, and its log ends at index %d, before the cluster got "
+                "its present voters. Start the nodes that have kept their logs, and check that they reach this one. "
+                "If those logs are lost for good, force a new cluster or restore a backup",
+                self._node,
+                driver.core.log.last_index,
+            )
 
     def _notify_handlers(self, driver: Driver) -> None:
         self._is_election_pending = driver.is_new_leader

@@ -67,7 +67,7 @@ class QuorumEligibility:
     def weigh(self, votes: Mapping[str, bool], voters: Set[str]) -> Mapping[str, bool]:
         """Return the votes that count. A newcomer's vote counts only if all ``voters`` grant theirs.
 
-        A unanimous vote is safe to accept, because no member has a better log.
+        A unanimous vote is safe to accept, because no voter has a better log. ``candidacy`` covers later voters.
         """
         if not self.newcomers or all(votes.get(voter) for voter in voters):
             return votes

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._cluster.raft.core.candidacy import Candidacy
     from orbit_net._cluster.raft.core.cluster_id import Bootstrap
     from orbit_net._cluster.raft.core.raft import ElectionTimer, LeadershipTransfer, RaftCore
 
@@ -18,6 +19,7 @@ class CoreInternals:
 
     timer: ElectionTimer
     bootstrap: Bootstrap
+    candidacy: Candidacy
     transfer: LeadershipTransfer
     last_leader: Callable[[], str | None]
     ticks_until_due: Callable[[], int]
