@@ -184,3 +184,24 @@ def test_newcomer_without_a_record_of_its_leader_does_not_elect_itself():
     node.hard_state = HardState(6, None, newcomer=True)  # as 0.10.0 can leave it
     node.restart()
     assert not campaigns(node)
+
+
+@pytest.mark.anyio
+@pytest.mark.usefixtures("virtual_time")
+async def test_nodes_that_the_first_leader_adds_again_elect_nobody_where_they_were_voters():
+    async with memory_cluster([A], config=ONE_BY_ONE) as cluster:
+        leader = cluster.nodes[A]
+        for node in (B, C):
+            await add(cluster, node)
+        index = await write(cluster, "three voters")
+        for node in (B, C):
+            await leader.remove_node(node)
+        await write(cluster, "one voter")
+        async with anyio.create_task_group() as tasks:
+            await anyio.sleep(LONG)
+            tasks.start_soon(copy_until, cluster, [B, C], index)
+            await anyio.sleep(1)
+            for node in (B, C):
+                await leader.add_node(node, node.key, learner=True)
+        await cluster.stop(A)
+        await assert_nobody_leads(cluster, [B, C])

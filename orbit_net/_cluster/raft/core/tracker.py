@@ -212,7 +212,7 @@ class Progress:
 class ProgressTracker:
     """Quorum decisions over the followers' progress, for one term of the leader ``node``."""
 
-    __slots__ = ("_config", "_eligibility", "_log", "_node", "_progress", "_rejected_messages", "start")
+    __slots__ = ("_config", "_eligibility", "_first_logs", "_log", "_node", "_progress", "_rejected_messages", "start")
 
     def __init__(
         self,
@@ -231,6 +231,8 @@ class ProgressTracker:
         self._eligibility = eligibility
         self._rejected_messages = rejected_messages
         self._config = config
+        self._first_logs: dict[str, int] = {}
+        """The first log ID of each follower. It outlasts a removal, after which the node may return with a new log."""
 
     # --- majorities ------------------------------------------------------------------------------
 
@@ -289,8 +291,11 @@ class ProgressTracker:
             return True  # the common case
         if not progress.identify(response.log_id, last + 1, newcomer=response.newcomer):
             return False
-        # Under the cluster's first leader, a new log cannot have replaced one that acknowledged anything earlier.
-        if not response.newcomer or (self.start == 1 and not progress.gone):
+        if progress.log_id:
+            self._first_logs.setdefault(response.sender, progress.log_id)
+        # Under the cluster's first leader, a member's first log cannot have replaced one that acknowledged anything.
+        is_first_log = self._first_logs.get(response.sender, 0) == progress.log_id
+        if not response.newcomer or (self.start == 1 and is_first_log):
             progress.admit(told=not response.newcomer)
         self._eligibility.update(response.sender, newcomer=not progress.admitted)
         return True
