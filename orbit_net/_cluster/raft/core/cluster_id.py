@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._cluster.raft.core.membership import hinted, hints_of
 
 if TYPE_CHECKING:
-    from collections.abc import Set
+    from collections.abc import Sequence, Set
     from random import Random
 
     from orbit_net._cluster.feature_settings import CoreConfig
     from orbit_net._cluster.raft.core.log import RaftLog
     from orbit_net._cluster.raft.core.membership import Membership
+    from orbit_net._cluster.raft.core.messages import Entry, Snapshot
 
 
 _ADOPTED: Final = 2**63
@@ -97,6 +98,29 @@ class ClusterId:
 
     def __repr__(self) -> str:
         return f"<ClusterId {'known' if self.number else 'unknown'}>"
+
+
+def with_latest_id(snapshot: Snapshot, entries: Sequence[Entry]) -> tuple[Snapshot, Sequence[Entry]]:
+    """Return a stored log in which each membership that has a cluster ID has the latest one.
+
+    Only a forced cluster has two IDs in its log. A new member copies that log from its start, and would reject its
+    leader for good if it reconnected while it had only the old ID. Replacing the ID here, and not in the files, keeps
+    the forcing one small atomic write.
+    """
+    memberships = [snapshot.membership, *(entry.membership for entry in entries if entry.membership is not None)]
+    numbers = [membership.cluster for membership in memberships if membership.cluster]
+    if len(set(numbers)) < 2:
+        return snapshot, entries
+
+    def renewed(membership: Membership) -> Membership:
+        if not membership.cluster:
+            return membership
+        return hinted(replace(membership, cluster=numbers[-1]), hints_of(membership))
+
+    entries = [
+        entry if entry.membership is None else replace(entry, membership=renewed(entry.membership)) for entry in entries
+    ]
+    return replace(snapshot, membership=renewed(snapshot.membership)), entries
 
 
 class Bootstrap:
