@@ -9,9 +9,20 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
+from orbit_net._cluster.raft.disk_watch import DiskWatch
 from orbit_net.errors import ProposalDropped
 from orbit_net.raft import MemoryStorage, UserCommand
-from support.raft_in_memory import CONFIG, A, B, C, ForwardingTransport, in_no_time, memory_cluster, warnings_of
+from support.raft_in_memory import (
+    CONFIG,
+    A,
+    B,
+    C,
+    ForwardingTransport,
+    eventually,
+    in_no_time,
+    memory_cluster,
+    warnings_of,
+)
 from support.raftmembers import stand
 from support.timeouts import HANG
 
@@ -106,3 +117,22 @@ async def test_removal_of_a_healthy_node_is_refused_while_the_disk_of_another_ha
             await leader.remove_node(C)
         await leader.remove_node(B)
         await leader.propose(UserCommand(2))
+
+
+async def test_successor_of_a_leader_whose_disk_hangs_waits_for_no_election_timeout():
+    async with stalled((A, B, C), [A]) as cluster:
+        await cluster.nodes[B].propose(UserCommand(1))
+        await eventually(lambda: not cluster.nodes[A].is_leader())
+        await anyio.sleep(CONFIG.election_timeout[0] / 4)
+        assert cluster.nodes[B].is_leader() or cluster.nodes[C].is_leader()
+
+
+async def test_pause_of_the_process_does_not_count_as_the_time_of_a_write():
+    now = 0.0
+    watch = DiskWatch(lambda: now, CONFIG)
+    watch.start_write()
+    assert watch.overdue(is_behind=True) is None
+    now = 60.0
+    while watch.overdue(is_behind=True) is None:
+        now += CONFIG.heartbeat_interval
+    assert 64 < now < 66
