@@ -1,6 +1,7 @@
 """Removing a node, handing over, and the values and errors that a caller gets."""
 
 import pickle
+import threading
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import suppress
 from copy import deepcopy
@@ -191,6 +192,33 @@ async def test_proposal_that_outlives_its_storage_has_an_unknown_outcome(config,
             await leader.wait_stopped()
         assert not isinstance(stopped.value, OutcomeUnknown)
         await eventually(lambda: cluster.machines[follower].items == [1])
+
+
+class DatabaseFull(StorageError):
+    """Holds what cannot be pickled, and leaves it out."""
+
+    def __init__(self, text, lock=None):
+        super().__init__(text)
+        self.lock = lock
+
+    def __reduce__(self):
+        return DatabaseFull, self.args
+
+
+@pytest.mark.parametrize("error", [OSError("full"), DatabaseFull("full", threading.Lock())], ids=["built-in", "own"])
+async def test_storage_error_of_a_proposer_is_pickled_with_what_the_program_has_added(error):
+    def fail(*arguments):
+        raise error
+
+    async with memory_cluster([A]) as cluster:
+        cluster.disks[A].persist = fail
+        with pytest.raises(StorageError) as caught:
+            await cluster.nodes[A].propose(UserCommand(1))
+    caught.value.add_note("while saving order 7")
+    caught.value.order = 7
+    received = pickle.loads(pickle.dumps(caught.value))
+    assert (received.__notes__, received.order) == (["while saving order 7"], 7)
+    assert isinstance(received, OutcomeUnknown)
 
 
 @dataclass(slots=True)
