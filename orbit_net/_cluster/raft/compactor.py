@@ -153,8 +153,8 @@ class Compactor:
             self._log_failure(snapshot.index, error)
             return _NotTaken()
         if self._storage.blocking:
-            drawn = replace(snapshot, data=self._draw_from_thread(reader))
-            with self._watch.writing(is_bulk=True):
+            with self._watch.writing(is_bulk=True) as write:
+                drawn = replace(snapshot, data=self._draw_from_thread(reader, write))
                 return await run_to_completion(raised_by, lambda: self._write(drawn, first))
         data = []
         try:
@@ -189,8 +189,9 @@ class Compactor:
             self.size = reader.size
         return piece
 
-    def _draw_from_thread(self, reader: SnapshotReader) -> Iterator[bytes]:
+    def _draw_from_thread(self, reader: SnapshotReader, write: object) -> Iterator[bytes]:
         while (piece := from_thread.run_sync(self._draw, reader)) is not None:
+            self._watch.record_progress(write)
             yield piece
 
     def _compact(self, keep: int) -> None:

@@ -20,6 +20,7 @@ from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
 from orbit_net._cluster.raft.disk_watch import DiskWatch
+from orbit_net._cluster.raft.snapshot_intake import with_progress
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage_adapter import persist
@@ -497,8 +498,9 @@ class Driver:
             if ready.snapshot is None:
                 persist(self._storage, ready.hard_state, None, ready.entries)
                 return
+            snapshot = with_progress(ready.snapshot, self._writer.progress_reporter())
             with self._compactor.storing:
-                persist(self._storage, ready.hard_state, ready.snapshot, ready.entries)
+                persist(self._storage, ready.hard_state, snapshot, ready.entries)
 
         def written() -> None:
             self._disk.end_write()

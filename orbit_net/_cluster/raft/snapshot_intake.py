@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import contextmanager
+from dataclasses import replace
 from tempfile import SpooledTemporaryFile
 from threading import Lock
 from typing import TYPE_CHECKING, Final
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
     from pathlib import Path
 
+    from orbit_net._cluster.raft.core.messages import Snapshot
     from orbit_net.proto.orbit.consensus import SnapshotChunkProto
 
 
@@ -59,6 +61,26 @@ class ReceivedState:
 
     def __repr__(self) -> str:
         return f"<ReceivedState of {self.size} bytes>"
+
+
+class _ReportedState:
+    """Received snapshot data that calls ``report`` before each piece."""
+
+    def __init__(self, state: ReceivedState, report: Callable[[], None]) -> None:
+        self._state = state
+        self._report = report
+
+    def __iter__(self) -> Iterator[bytes]:
+        for piece in self._state:
+            self._report()
+            yield piece
+
+
+def with_progress(snapshot: Snapshot, report: Callable[[], None]) -> Snapshot:
+    """Return a snapshot that calls ``report`` as it is read. The data of a program's own transport keeps its type."""
+    if not isinstance(snapshot.data, ReceivedState):
+        return snapshot
+    return replace(snapshot, data=_ReportedState(snapshot.data, report))
 
 
 class SnapshotIntake:

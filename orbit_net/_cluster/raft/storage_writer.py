@@ -32,6 +32,7 @@ class StorageWriter:
         self._waiting: deque[Callable[[], None]] = deque()
         self._raised: deque[BaseException | None] = deque()
         self._failed = False
+        self._latest: object = None
         self.watch = StuckWriteWatch(storage)
         self.run = self._thread.run
         """Run the writer thread until cancelled."""
@@ -50,7 +51,8 @@ class StorageWriter:
         # order.
         if self._storage.blocking:
             self._waiting.append(written)
-            self._thread.call(partial(self._write, write), partial(self._on_written, self.watch.start()))
+            self._latest = self.watch.start()
+            self._thread.call(partial(self._write, write), partial(self._on_written, self._latest))
             return
         try:
             write()
@@ -60,6 +62,10 @@ class StorageWriter:
                 raise
             raise broken from error
         written()
+
+    def progress_reporter(self) -> Callable[[], None]:
+        """Within a write, return the function by which it shows that it is not stuck."""
+        return partial(self.watch.record_progress, self._latest)
 
     def _write(self, write: Callable[[], None]) -> None:
         """Run a write on the thread, unless an earlier one has failed."""

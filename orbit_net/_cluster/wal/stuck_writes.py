@@ -53,6 +53,11 @@ class StuckWriteWatch:
             self._cancel_timer = _call_later(_INTERVAL, self._check)
         return write
 
+    def record_progress(self, write: object) -> None:
+        """Count the time of a write that is done in pieces from now. The writing thread may call this."""
+        if (entry := self._writes.get(write)) is not None:
+            self._writes[write] = self._checks, entry[1]
+
     def end(self, write: object) -> None:
         """Record that a write has succeeded or failed."""
         self._writes.pop(write, None)
@@ -60,11 +65,11 @@ class StuckWriteWatch:
             self._is_reported = False
 
     @contextmanager
-    def writing(self, *, is_bulk: bool = False) -> Iterator[None]:
-        """Treat the block as one write."""
+    def writing(self, *, is_bulk: bool = False) -> Iterator[object]:
+        """Treat the block as one write, and yield the argument for :meth:`record_progress`."""
         write = self.start(is_bulk=is_bulk)
         try:
-            yield
+            yield write
         finally:
             self.end(write)
 
