@@ -20,6 +20,7 @@ from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
 from orbit_net._cluster.raft.disk_watch import DiskWatch
+from orbit_net._cluster.raft.restore_notice import RestoreNotice
 from orbit_net._cluster.raft.snapshot_intake import with_progress
 from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
 from orbit_net._cluster.raft.storage.encoding import readable
@@ -98,7 +99,8 @@ class Driver:
             watch=self._writer.watch,
         )
         self._config = config
-        self._send = send
+        self._send = self._send_unchanged = send
+        self._restore_notice: RestoreNotice | None = None
         self._changed = changed
         self._messages: deque[Message] = deque()
         self._requests: deque[tuple[Callable[[], None], PendingRequest | None]] = deque()
@@ -415,6 +417,8 @@ class Driver:
         self._applier.work()
         if self._applier.busy:
             self._ask_turn()
+        if self._restore_notice is not None and self._applier.index >= self._restore_notice.index:
+            self._restore_notice, self._send = None, self._send_unchanged
         if observed.raft is not None:
             self._reporting().applied(self._applier.index, self.core.log.commit)
 
@@ -491,6 +495,9 @@ class Driver:
             self._send(message)
 
     def _persist(self, ready: Ready) -> None:
+        if ready.snapshot is not None:
+            self._restore_notice = RestoreNotice(self._send_unchanged, ready.snapshot.index, self.core.term)
+            self._send = self._restore_notice.send
         if observed.raft is not None:
             self._reporting().logged(ready.entries)
 

@@ -92,7 +92,7 @@ class Progress:
         self.proof = 0
         """The index of the first entry appended after the leader learned this log ID."""
         self.told = False
-        """Whether the follower knows that it is admitted."""
+        """Whether the follower knows that it is admitted, and did not last report that it is restoring a snapshot."""
 
     @property
     def paused(self) -> bool:
@@ -123,7 +123,7 @@ class Progress:
         if not (told or self.admitted):
             self.sent_commit = -1
         self.admitted = True
-        self.told = self.told or told
+        self.told = told
 
     @property
     def admitted_log(self) -> int:
@@ -263,14 +263,14 @@ class ProgressTracker:
         return quorum.verdict(self._log.membership, counted) is Verdict.WON
 
     def successor(self) -> str | None:
-        """Return the voter that can take over soonest: connected, with the longest log, and heard most recently."""
+        """Return the voter that can take over soonest: connected, not restoring, furthest, and heard most recently."""
         # A trusted Orbit-RS node counts towards quorums, but cannot be told to start an election.
         voters = self._log.membership.voters - self._eligibility.discounted - self._config.trusted
-        ranks = [
-            (one.state is Replication.REPLICATE, one.match, one.acked, peer)
-            for peer, one in self._progress.items()
-            if peer in voters
-        ]
+        ranks = []
+        for peer, one in self._progress.items():
+            if peer in voters:
+                can_serve = one.told and one.match >= self._log.commit
+                ranks.append((one.state is Replication.REPLICATE, can_serve, one.match, one.acked, peer))
         return max(ranks)[-1] if ranks else None
 
     # --- newcomers -------------------------------------------------------------------------------
@@ -295,7 +295,7 @@ class ProgressTracker:
             self._first_logs.setdefault(response.sender, progress.log_id)
         # Under the cluster's first leader, a member's first log cannot have replaced one that acknowledged anything.
         is_first_log = self._first_logs.get(response.sender, 0) == progress.log_id
-        if not response.newcomer or (self.start == 1 and is_first_log):
+        if not response.newcomer or progress.admitted or (self.start == 1 and is_first_log):
             progress.admit(told=not response.newcomer)
         self._eligibility.update(response.sender, newcomer=not progress.admitted)
         return True
