@@ -15,7 +15,7 @@ export the same objects, except for :func:`convert_message_to_proto`, :class:`Vo
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
-from orbit_net._cluster.raft.orbit_rs_requests import AppendEntriesRequest, VoteRequest
+from orbit_net._cluster.raft.sending.orbit_rs_requests import AppendEntriesRequest, VoteRequest
 from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
 from orbit_net.directory import NodeResolver
 from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService, current_message
     from orbit_net._cluster.node.health_service import OrbitHealthService
     from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
+    from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport
     from orbit_net._cluster.raft.service import start_raft_server
     from orbit_net._cluster.raft.transport import RaftTransport
     from orbit_net._cluster.transactions.convert import (
@@ -84,7 +84,7 @@ else:
             "orbit_net._cluster.actors.routing.connection_service": ["OrbitConnectionService", "current_message"],
             "orbit_net._cluster.node.health_service": ["OrbitHealthService"],
             "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
-            "orbit_net._cluster.raft.grpc_transport": ["GrpcRaftTransport"],
+            "orbit_net._cluster.raft.sending.grpc_transport": ["GrpcRaftTransport"],
             "orbit_net._cluster.raft.service": ["start_raft_server"],
             "orbit_net._cluster.raft.transport": ["RaftTransport"],
             "orbit_net._cluster.transactions.convert": ["convert_message_to_proto", "TransactionMessageConverter"],

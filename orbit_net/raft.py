@@ -38,34 +38,34 @@ from orbit_net._cluster.raft.core.messages import (
 )
 
 if TYPE_CHECKING:
+    from orbit_net._cluster.raft.applying.waiters import Applied
     from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
     from orbit_net._cluster.raft.core.log import RaftLog
     from orbit_net._cluster.raft.core.raft import RaftCore
-    from orbit_net._cluster.raft.grpc_transport import GrpcRaftTransport
-    from orbit_net._cluster.raft.keyvalue import KeyValueStore, ReplicatedKeyValue
+    from orbit_net._cluster.raft.key_value.copy_on_write import CopyOnWriteDict
+    from orbit_net._cluster.raft.key_value.store import KeyValueStore, ReplicatedKeyValue
+    from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport
     from orbit_net._cluster.raft.service import RaftService, start_raft_server
     from orbit_net._cluster.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
     from orbit_net._cluster.raft.storage.disk import DurableStorage
     from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage
     from orbit_net._cluster.raft.transport import RaftTransport, Receiver
-    from orbit_net._cluster.raft.waiters import Applied
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
             "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
-            "orbit_net._cluster.raft.copy_on_write": ["CopyOnWriteDict"],
+            "orbit_net._cluster.raft.key_value.copy_on_write": ["CopyOnWriteDict"],
             "orbit_net._cluster.raft.core.log": ["RaftLog"],
             "orbit_net._cluster.raft.core.raft": ["RaftCore"],
-            "orbit_net._cluster.raft.grpc_transport": ["GrpcRaftTransport"],
-            "orbit_net._cluster.raft.keyvalue": ["KeyValueStore", "ReplicatedKeyValue"],
+            "orbit_net._cluster.raft.sending.grpc_transport": ["GrpcRaftTransport"],
+            "orbit_net._cluster.raft.key_value.store": ["KeyValueStore", "ReplicatedKeyValue"],
             "orbit_net._cluster.raft.service": ["RaftService", "start_raft_server"],
             "orbit_net._cluster.raft.state_machine": ["IncrementalStateMachine", "RaftEventHandler", "StateMachine"],
             "orbit_net._cluster.raft.storage.disk": ["DurableStorage"],
             "orbit_net._cluster.raft.storage.memory": ["MemoryStorage", "Recovered", "Storage"],
             "orbit_net._cluster.raft.transport": ["RaftTransport", "Receiver"],
-            "orbit_net._cluster.raft.waiters": ["Applied"],
+            "orbit_net._cluster.raft.applying.waiters": ["Applied"],
         },
     )
 

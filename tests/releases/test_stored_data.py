@@ -16,7 +16,7 @@ from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.backup import with_checksum
 from orbit_net._cluster.node.backup.file import BackupWriter, _parts, read_any_backup
 from orbit_net._cluster.node.backup.recovery import restore
-from orbit_net._cluster.raft.grpc_transport import address_tables
+from orbit_net._cluster.raft.sending.grpc_transport import address_tables
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Voted
 from orbit_net._cluster.wal import RecordLog
 from orbit_net.client import Channel

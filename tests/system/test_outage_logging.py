@@ -9,8 +9,8 @@ import pytest
 
 from orbit_net._base.log.rate_limit import OUTAGE
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role
-from orbit_net._cluster.raft.notifications import LeaderChangeLog
-from orbit_net._cluster.raft.peer import RaftPeer
+from orbit_net._cluster.raft.events.notifications import LeaderChangeLog
+from orbit_net._cluster.raft.sending.peer import RaftPeer
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import OrbitError, TransactionAborted

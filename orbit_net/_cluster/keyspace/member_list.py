@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED
-from orbit_net._cluster.raft.grpc_transport import address_tables
 from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.sending.grpc_transport import address_tables
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import Member, ResponseHeader

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
     from orbit_net._base.validation import Timeout
     from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.driver import Driver
     from orbit_net._cluster.raft.forwarding.intake import Reply
     from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
+    from orbit_net._cluster.raft.running.driver import Driver
     from orbit_net._cluster.raft.state_machine import AnyStateMachine
     from orbit_net._cluster.raft.transport import MessageTransport
 

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._cluster.raft.core.messages import Message
-    from orbit_net._cluster.raft.driver import Driver
     from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
+    from orbit_net._cluster.raft.running.driver import Driver
     from orbit_net.server import ServerStream
 
 

@@ -32,7 +32,7 @@ from orbit_net._cluster.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._cluster.raft.internals import internals_of
-from orbit_net._cluster.raft.routing import ReplyQueue
+from orbit_net._cluster.raft.sending.routing import ReplyQueue
 from orbit_net._rpc.server.call import end_last
 from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError

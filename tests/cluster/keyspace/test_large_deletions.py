@@ -5,7 +5,7 @@ import pytest
 
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.services import key_value
-from orbit_net._cluster.raft.applier import _stepwise
+from orbit_net._cluster.raft.applying.applier import _stepwise
 from orbit_net.errors import RpcError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import (

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.keyspace import commit_notice
-from orbit_net._cluster.raft.driver import Driver
+from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net._cluster.state.backend import Rejected
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys

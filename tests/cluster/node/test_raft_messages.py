@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.driver import Driver
+from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net.actors import Actor
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode

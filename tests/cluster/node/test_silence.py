@@ -47,7 +47,7 @@ CONNECTIONS = {
     "_cluster/keyspace/server.py": ["Key space forwarding"],
     "_cluster/node/client/cluster_client.py": ["`connect()`"],
     "_cluster/node/reach/probe.py": ["Probes"],
-    "_cluster/raft/grpc_transport.py": ["Raft"],
+    "_cluster/raft/sending/grpc_transport.py": ["Raft"],
     "_cluster/state/postgres_connection.py": ["State in PostgreSQL"],
     "_cluster/transactions/sending/grpc_transport.py": ["Transactions"],
     "_cluster/actors/links/link_pool.py": ["Actor links"],

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.raft.peer import RaftPeer
+from orbit_net._cluster.raft.sending.peer import RaftPeer
 from orbit_net._cluster.raft.storage.encoding import encode_membership
 from orbit_net.client import Channel, ChannelSettings, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver

@@ -9,7 +9,7 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
-from orbit_net._cluster.raft.disk_watch import DiskWatch
+from orbit_net._cluster.raft.running.disk_watch import DiskWatch
 from orbit_net.errors import ProposalDropped
 from orbit_net.raft import MemoryStorage, UserCommand
 from support.raft_in_memory import (

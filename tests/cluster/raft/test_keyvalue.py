@@ -10,7 +10,7 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import stopwatch
-from orbit_net._cluster.raft import keyvalue
+from orbit_net._cluster.raft.key_value import store as keyvalue
 from orbit_net.errors import EncodeError
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
 from support.raft_in_memory import A, memory_cluster, warnings_of

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.peer import RaftPeer
+from orbit_net._cluster.raft.sending.peer import RaftPeer
 from orbit_net.client import Channel
 from orbit_net.proto.orbit.consensus import AppendEntriesResponseProto, PeerMessageProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase

@@ -6,7 +6,7 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.driver import Driver
+from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net.errors import OutcomeUnknown
 from orbit_net.model import NodeId
 from orbit_net.raft import UserCommand

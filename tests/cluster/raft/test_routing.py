@@ -7,7 +7,7 @@ import pytest
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.raft.core.messages import AppendEntriesResponse, TimeoutNow, VoteRequest, VoteResponse
-from orbit_net._cluster.raft.routing import MessageRouter, ReplyQueue, ReplyRouter
+from orbit_net._cluster.raft.sending.routing import MessageRouter, ReplyQueue, ReplyRouter
 from orbit_net.testing import virtual_time
 
 pytestmark = pytest.mark.anyio

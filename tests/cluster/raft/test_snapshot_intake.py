@@ -8,9 +8,9 @@ from pathlib import Path
 import anyio
 import pytest
 
-from orbit_net._cluster.raft import snapshot_intake
 from orbit_net._cluster.raft.internals import internals_of
-from orbit_net._cluster.raft.snapshot_intake import ReceivedState
+from orbit_net._cluster.raft.snapshots import intake as snapshot_intake
+from orbit_net._cluster.raft.snapshots.intake import ReceivedState
 from orbit_net._cluster.raft.storage.encoding import encode_membership
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError

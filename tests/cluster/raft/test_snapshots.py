@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.raft import compactor
+from orbit_net._cluster.raft.snapshots import compactor
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import (

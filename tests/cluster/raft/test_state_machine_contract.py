@@ -130,7 +130,7 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
 
 @pytest.mark.parametrize("limit", ["_MAX_PAUSE", "_MAX_BUFFER"])
 async def test_long_generator_lets_commands_continue_and_is_stored(limit, db, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr(f"orbit_net._cluster.raft.snapshot_reader.{limit}", 0)
+    monkeypatch.setattr(f"orbit_net._cluster.raft.snapshots.reader.{limit}", 0)
 
     class Long(Lazy):
         def snapshot_pieces(self):

@@ -5,7 +5,7 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.snapshot_intake import ReceivedState
+from orbit_net._cluster.raft.snapshots.intake import ReceivedState
 from orbit_net._cluster.wal import stuck_writes
 from orbit_net.raft import InstallSnapshot, Membership, MemoryStorage, Snapshot, UserCommand
 from support.raft_in_memory import CONFIG, A, B, Ledger, in_no_time, memory_cluster

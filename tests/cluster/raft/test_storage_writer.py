@@ -7,7 +7,7 @@ import threading
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.storage_writer import StorageWriter, as_storage_error
+from orbit_net._cluster.raft.storage.writer import StorageWriter, as_storage_error
 from orbit_net.errors import StorageError
 from support.settle import turns, until
 from support.timeouts import HANG

@@ -9,7 +9,7 @@ from math import inf
 import anyio
 import pytest
 
-from orbit_net._cluster.raft import snapshot_reader
+from orbit_net._cluster.raft.snapshots import reader as snapshot_reader
 from orbit_net.raft import (
     AppendEntriesRequest,
     DurableStorage,

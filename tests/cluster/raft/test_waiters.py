@@ -2,8 +2,8 @@
 
 import pytest
 
+from orbit_net._cluster.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._cluster.raft.core.messages import Entry
-from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
 from orbit_net.errors import OutcomeUnknown, ProposalDropped
 
 pytestmark = pytest.mark.anyio

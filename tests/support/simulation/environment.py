@@ -111,7 +111,7 @@ def environment(world):
         mock.patch.object(time, "time_ns", nanoseconds),
         mock.patch.object(stopwatch, "now", now),
         mock.patch.multiple("orbit_net._rpc.transport.freeze", time=now, monotonic=now),
-        mock.patch("orbit_net._cluster.raft.snapshot_reader.monotonic", process_time),
+        mock.patch("orbit_net._cluster.raft.snapshots.reader.monotonic", process_time),
         mock.patch.object(to_thread, "run_sync", run_sync),
         mock.patch.object(from_thread, "run_sync", from_thread_run_sync),
         mock.patch.object(WriterThread, "call", call),

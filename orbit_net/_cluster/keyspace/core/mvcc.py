@@ -11,7 +11,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.core.changes import CompactChanges, keys_of
 from orbit_net._cluster.keyspace.core.errors import COMPACTED, FUTURE_REVISION
-from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
+from orbit_net._cluster.raft.key_value.copy_on_write import CopyOnWriteDict
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:

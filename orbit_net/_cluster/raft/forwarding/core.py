@@ -32,19 +32,19 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._cluster.raft.applying.unknown_outcome import after_sending
 from orbit_net._cluster.raft.core.messages import not_leader
 from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
-from orbit_net._cluster.raft.unknown_outcome import after_sending
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from orbit_net._cluster.feature_settings import RaftConfig
+    from orbit_net._cluster.raft.applying.waiters import PendingRequest
     from orbit_net._cluster.raft.core.messages import Entry
     from orbit_net._cluster.raft.core.raft import RaftCore
     from orbit_net._cluster.raft.forwarding.messages import ForwardResponse
-    from orbit_net._cluster.raft.waiters import PendingRequest
 
 _MAX_QUEUED: Final = 4_096
 """Maximum calls that wait to be sent, as in the driver's queue. Further ones are rejected."""

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.raft.applying.waiters import Applied, PendingRequest
 from orbit_net._cluster.raft.forwarding.core import ForwardingCore
-from orbit_net._cluster.raft.waiters import Applied, PendingRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._cluster.feature_settings import RaftConfig
-    from orbit_net._cluster.raft.driver import Driver
     from orbit_net._cluster.raft.forwarding.intake import ForwardIntake
     from orbit_net._cluster.raft.forwarding.messages import ForwardRequest, ForwardResponse
+    from orbit_net._cluster.raft.running.driver import Driver
 
 
 class Forwarder:
@@ -43,7 +43,7 @@ class Forwarder:
         if observed.raft is None:
             call = PendingRequest()
         else:
-            from orbit_net._cluster.raft.node_stats import ReportedWaiter  # noqa: PLC0415 - loaded only when observed
+            from orbit_net._cluster.raft.running.node_stats import ReportedWaiter  # noqa: PLC0415 - loaded only when observed
 
             call = ReportedWaiter(self._driver.core.id)
         self._core.propose(call, command)

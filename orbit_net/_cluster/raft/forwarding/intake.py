@@ -17,10 +17,10 @@ from orbit_net.errors import NotLeader, ProposalDropped
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._cluster.raft.applying.waiters import PendingRequest
     from orbit_net._cluster.raft.core.messages import Context
-    from orbit_net._cluster.raft.driver import Driver
     from orbit_net._cluster.raft.forwarding.messages import ForwardRequest
-    from orbit_net._cluster.raft.waiters import PendingRequest
+    from orbit_net._cluster.raft.running.driver import Driver
 
 Reply: TypeAlias = "Callable[[ForwardResponse], None]"
 

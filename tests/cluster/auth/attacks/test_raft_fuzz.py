@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from orbit_net._cluster.raft import routing as reply_router
-from orbit_net._cluster.raft.applier import MachineFailed
+from orbit_net._cluster.raft.applying.applier import MachineFailed
+from orbit_net._cluster.raft.sending import routing as reply_router
 from orbit_net._cluster.raft.storage.encoding import encode_entries, encode_membership
 from orbit_net.client import Channel
 from orbit_net.errors import NetworkError

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
     from orbit_net._cluster.raft.core.membership import Membership
     from orbit_net._cluster.raft.core.raft import RaftCore
-    from orbit_net._cluster.raft.driver import Driver
-    from orbit_net._cluster.raft.event_notifier import EventNotifier
-    from orbit_net._cluster.raft.routing import MessageRouter
+    from orbit_net._cluster.raft.events.notifier import EventNotifier
+    from orbit_net._cluster.raft.running.driver import Driver
+    from orbit_net._cluster.raft.sending.routing import MessageRouter
     from orbit_net.model import NodeId
 
 _log: Final = logging.getLogger("orbit_net.raft")

@@ -11,7 +11,7 @@ from orbit_net.model import NodeId  # noqa: TC001 - for typing.get_type_hints()
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from orbit_net.raft import Entry
+    from orbit_net._cluster.raft.core.messages import Entry
 
 
 @set_module("orbit_net.orbit_rs")

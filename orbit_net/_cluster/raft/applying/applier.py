@@ -26,9 +26,9 @@ from orbit_net.errors import RaftError, StateMachineFailed
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
+    from orbit_net._cluster.raft.applying.waiters import Waiters
     from orbit_net._cluster.raft.core.messages import Ready
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, StateMachine
-    from orbit_net._cluster.raft.waiters import Waiters
 
 
 _log = logging.getLogger("orbit_net.raft")

@@ -16,9 +16,9 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.validation import instance
 from orbit_net._cluster.model.frozen import replacer
+from orbit_net._cluster.raft.applying.waiters import PendingRequest
 from orbit_net._cluster.raft.convert import message_to_proto
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse
-from orbit_net._cluster.raft.waiters import PendingRequest
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:

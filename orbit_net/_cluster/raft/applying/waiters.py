@@ -10,8 +10,8 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.public import set_module
+from orbit_net._cluster.raft.applying.unknown_outcome import after_sending
 from orbit_net._cluster.raft.core.messages import not_leader
-from orbit_net._cluster.raft.unknown_outcome import after_sending
 from orbit_net.errors import OutcomeUnknown, ProposalDropped
 
 if TYPE_CHECKING:

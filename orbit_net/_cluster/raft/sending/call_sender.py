@@ -24,7 +24,6 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import Method, implements, is_written
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.validation import shown
-from orbit_net._cluster.raft.basic_messages import PeerLink
 from orbit_net._cluster.raft.convert import node_name
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
@@ -34,15 +33,16 @@ from orbit_net._cluster.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._cluster.raft.peer_auth import is_from_other_cluster
+from orbit_net._cluster.raft.sending.basic_messages import PeerLink
 from orbit_net.errors import DecodeError, NetworkError, OrbitError
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from anyio.abc import TaskGroup, TaskStatus
 
-    from orbit_net._cluster.raft.basic_messages import Request, Response
     from orbit_net._cluster.raft.core.messages import Message
     from orbit_net._cluster.raft.peer_auth import PeerAuthenticator
+    from orbit_net._cluster.raft.sending.basic_messages import Request, Response
     from orbit_net._cluster.raft.transport import Receiver, UnaryTransport
 
 _log: Final = logging.getLogger("orbit_net.raft")

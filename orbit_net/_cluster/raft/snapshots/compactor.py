@@ -20,13 +20,13 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.core.messages import Snapshot
-from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
-from orbit_net._cluster.raft.storage_writer import as_storage_error
+from orbit_net._cluster.raft.snapshots.reader import SnapshotReader
+from orbit_net._cluster.raft.storage.writer import as_storage_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from orbit_net._cluster.raft.applier import Applier
+    from orbit_net._cluster.raft.applying.applier import Applier
     from orbit_net._cluster.raft.core.raft import RaftCore
     from orbit_net._cluster.raft.state_machine import AnyStateMachine
     from orbit_net._cluster.raft.storage.memory import Storage

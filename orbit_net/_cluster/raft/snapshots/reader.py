@@ -25,7 +25,7 @@ from orbit_net._cluster.raft.state_machine import is_incremental
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_net._cluster.raft.applier import Applier
+    from orbit_net._cluster.raft.applying.applier import Applier
     from orbit_net._cluster.raft.state_machine import AnyStateMachine, StateMachine
 
 _log: Final = logging.getLogger("orbit_net.raft")

@@ -20,12 +20,12 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, instance, invalid_argument
 from orbit_net._cluster.directory.call_channels import CallChannels
-from orbit_net._cluster.raft.call_sender import CALLS, calling_node, transfer_time
 from orbit_net._cluster.raft.convert import node_name
 from orbit_net._cluster.raft.forwarding.link import LeaderLink
-from orbit_net._cluster.raft.lingering_channels import LingeringChannels
-from orbit_net._cluster.raft.peer import RaftPeer, ask_append, ask_vote
-from orbit_net._cluster.raft.routing import ADDRESS_REMEDY
+from orbit_net._cluster.raft.sending.call_sender import CALLS, calling_node, transfer_time
+from orbit_net._cluster.raft.sending.lingering_channels import LingeringChannels
+from orbit_net._cluster.raft.sending.peer import RaftPeer, ask_append, ask_vote
+from orbit_net._cluster.raft.sending.routing import ADDRESS_REMEDY
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._rpc.client.channel_factory import SIZE_SETTING, ChannelFactory
 from orbit_net.client import TransportConfig

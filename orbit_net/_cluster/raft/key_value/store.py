@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.raft.commands import UserCommand
-from orbit_net._cluster.raft.copy_on_write import CopyOnWriteDict
 from orbit_net._cluster.raft.internals import find_internals
+from orbit_net._cluster.raft.key_value.copy_on_write import CopyOnWriteDict
 from orbit_net._cluster.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net.errors import ConfigurationError, EncodeError
@@ -21,9 +21,9 @@ from orbit_net.errors import ConfigurationError, EncodeError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterator
 
+    from orbit_net._cluster.raft.applying.waiters import Applied
     from orbit_net._cluster.raft.commands import RaftCommand
     from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.waiters import Applied
 
 _log: Final = logging.getLogger("orbit_net.raft")
 

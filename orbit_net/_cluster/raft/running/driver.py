@@ -14,20 +14,20 @@ from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.raft.applier import Applier, MachineFailed
-from orbit_net._cluster.raft.compactor import Compactor
+from orbit_net._cluster.raft.applying.applier import Applier, MachineFailed
+from orbit_net._cluster.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
-from orbit_net._cluster.raft.disk_watch import DiskWatch
-from orbit_net._cluster.raft.restore_notice import RestoreNotice
-from orbit_net._cluster.raft.snapshot_intake import with_progress
-from orbit_net._cluster.raft.snapshot_reader import SnapshotReader
+from orbit_net._cluster.raft.running.disk_watch import DiskWatch
+from orbit_net._cluster.raft.running.ticker import Ticker
+from orbit_net._cluster.raft.snapshots.compactor import Compactor
+from orbit_net._cluster.raft.snapshots.intake import with_progress
+from orbit_net._cluster.raft.snapshots.reader import SnapshotReader
+from orbit_net._cluster.raft.snapshots.restore_notice import RestoreNotice
+from orbit_net._cluster.raft.storage.adapter import persist
 from orbit_net._cluster.raft.storage.encoding import readable
-from orbit_net._cluster.raft.storage_adapter import persist
-from orbit_net._cluster.raft.storage_writer import StorageWriter
-from orbit_net._cluster.raft.ticker import Ticker
-from orbit_net._cluster.raft.waiters import PendingRequest, Waiters
+from orbit_net._cluster.raft.storage.writer import StorageWriter
 from orbit_net.errors import (
     ConfigurationError,
     InternalError,
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.membership import Membership
     from orbit_net._cluster.raft.core.messages import Message, Ready
     from orbit_net._cluster.raft.core.raft import RaftCore
-    from orbit_net._cluster.raft.node_stats import NodeReport
+    from orbit_net._cluster.raft.running.node_stats import NodeReport
     from orbit_net._cluster.raft.state_machine import AnyStateMachine
     from orbit_net._cluster.raft.storage.memory import Storage
 
@@ -173,7 +173,7 @@ class Driver:
     def _reporting(self) -> NodeReport:
         """Return the emitter of observer events, created on first use."""
         if self._report is None:
-            from orbit_net._cluster.raft.node_stats import NodeReport  # noqa: PLC0415 - loaded only when observed
+            from orbit_net._cluster.raft.running.node_stats import NodeReport  # noqa: PLC0415 - loaded only when observed
 
             self._report = NodeReport(self.core.id)
         return self._report

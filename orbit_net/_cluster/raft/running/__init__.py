@@ -1,0 +1,1 @@
+"""The task that runs the core: its turns, its clock, and its watch on the disk."""

@@ -1,0 +1,1 @@
+"""Takes snapshots to compact the log, and receives those of the leader."""
