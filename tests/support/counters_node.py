@@ -10,6 +10,7 @@ from pathlib import Path
 
 import anyio
 
+import orbit_net
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport
 
@@ -28,6 +29,7 @@ def main(loop, version, *arguments):
     import manage
     import replica
 
+    print("orbit_net", orbit_net.__version__, file=sys.stderr, flush=True)
     if version == "old":
         del database.CHANGES["assign"]
     database.BATCH = 16
