@@ -3,6 +3,9 @@
 Such a leader still sends heartbeats, so no election starts, but it applies nothing and so answers no proposal. The
 evidence is a commit index beyond its own stable index: the others form a majority and have stored what it has not. A
 single node never sees that, and neither does a cluster whose disks have all stopped.
+
+The leader waits for 5 s, an election timeout, or twice the time of its previous write, whichever is longest. A pause of
+the process does not count.
 """
 
 from __future__ import annotations
