@@ -186,6 +186,25 @@ class VirtualDisk:
         """Return how many bytes a file has, also while its host is down."""
         return len(self._find(path).content)
 
+    def copy_out(self, directory, folder):
+        """Copy the files of a directory into a new real ``folder``, for an offline command. The host must be down."""
+        folder.mkdir(mode=0o700, parents=True)
+        for path in self.files(directory):
+            (folder / path.name).write_bytes(self._find(path).content)
+
+    def copy_in(self, folder, directory):
+        """Durably replace a directory by the files of a real ``folder``. The host must be down."""
+        now, copy = self._host.world.now, Folder()
+        for path in sorted(folder.iterdir()):
+            file = File()
+            file.write(now, now, 0, path.read_bytes())
+            file.sync(now, now)
+            copy.change(now, path.name, file)
+        copy.sync(now, now)
+        parent, name = self._place(directory)
+        parent.change(now, name, copy)
+        parent.sync(now, now)
+
     def flip(self, path, bit):
         """Flip one bit of a file to simulate bit rot."""
         self._find(path).flip(self._host.world.now, bit)

@@ -11,6 +11,9 @@ from support.simulation.stream import VirtualStream
 
 __all__ = ["Conditions", "Network"]
 
+_BUFFER = 2.0
+"""Seconds of packets that a slow link queues. It drops the rest."""
+
 
 @dataclass(frozen=True)
 class Conditions:
@@ -41,6 +44,7 @@ class Network:
         self.streams = []
         self._receivers = {}
         self._servers = {}
+        self._slow = {}  # by host: the seconds for each packet, and when its link is free
 
     # --- packets ---------------------------------------------------------------------------------
 
@@ -55,10 +59,23 @@ class Network:
         random, conditions = self.world.random, self.conditions
         if random.random() >= conditions.loss:
             when = host.now + conditions.delay + random.random() * conditions.spread
-            self.world.at(when, self._arrive, host.name, target, packet)
+            self._deliver(when, host.name, target, packet)
         if conditions.repeat and random.random() < conditions.repeat:
             when = host.now + (conditions.delay + random.random() * conditions.spread) * conditions.late
-            self.world.at(when, self._arrive, host.name, target, packet)
+            self._deliver(when, host.name, target, packet)
+
+    def slow_down(self, name, seconds):
+        """Let each packet to a host occupy its link for ``seconds``, until :meth:`heal`."""
+        self._slow[name] = seconds, 0.0
+
+    def _deliver(self, when, source, target, packet):
+        if target in self._slow:
+            seconds, free = self._slow[target]
+            if free > when + _BUFFER:
+                return
+            when = max(when, free) + seconds
+            self._slow[target] = seconds, when
+        self.world.at(when, self._arrive, source, target, packet)
 
     def _arrive(self, source, target, packet):
         host = self.world.hosts.get(target)
@@ -131,8 +148,9 @@ class Network:
         self.cut |= {(name, other) for other in self.world.hosts}
 
     def heal(self):
-        """Remove all partitions."""
+        """Remove all partitions, and restore the speed of all links."""
         self.cut = set()
+        self._slow = {}
 
     def __repr__(self):
         return f"<Network {self.conditions}, {len(self.cut)} cut>"

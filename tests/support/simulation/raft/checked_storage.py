@@ -72,11 +72,20 @@ class CheckedStorage:
         self._before_load = self._host.disk.done, known
         self._compare(found)
         self.lost = self.lost and (nothing or found.hard_state.newcomer)
+        self._expect(found)
+        return found
+
+    def adopt(self, found):
+        """Expect what an offline command has left on the disk."""
+        self.forget()
+        self.lost = False
+        self._expect(found)
+
+    def _expect(self, found):
         self._under_way = []
         self.state, self.kept = found.hard_state, _whole(found.snapshot)
         self.entries = {entry.index: entry.term for entry in found.entries}
         self._last = max(self.entries, default=0)
-        return found
 
     def persist(self, hard_state, snapshot, entries):
         """Write, and update the expected state."""

@@ -37,6 +37,8 @@ _BUSY = 2_000
 class Cluster:
     """A context manager for the nodes, clients and fault injector of one run."""
 
+    fault_kinds = RaftFaults
+
     def __init__(self, seed, variant=None):
         self.world = world = World(seed, watch=self._look)
         if variant is None:
@@ -62,7 +64,7 @@ class Cluster:
             self.members[node.key].boot()
         self.clients = Clients(self, 0.15)
         self.faults = Faults(world, variant.trouble, self.boot)
-        troubles = self._troubles = RaftFaults(self)
+        troubles = self._troubles = self.fault_kinds(self)
         self.faults.kinds = [getattr(troubles, kind, None) or getattr(self.faults, kind) for kind in variant.kinds]
 
     def __enter__(self):
@@ -74,7 +76,7 @@ class Cluster:
     def run(self, turns):
         """Inject faults for a number of loop iterations, then check convergence. Raises :class:`InvariantViolation`."""
         world = self.world
-        world.run(turns=turns)
+        self.run_with_faults(turns)
         self.faults.end()
         until = world.now + _CALM
         world.run(until, turns=_CALM * _BUSY)
@@ -85,6 +87,9 @@ class Cluster:
         core = self.variant.config.core
         # Without either, a node that was removed while it was cut off deposes every leader (thesis §4.2.3).
         self.clients.check(self._converged_hosts() if core.pre_vote or core.check_quorum else [])
+
+    def run_with_faults(self, turns):
+        self.world.run(turns=turns)
 
     def member(self, host, founders):
         return (CallingMember if self.variant.calls else Member)(self, host, founders)

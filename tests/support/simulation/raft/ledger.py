@@ -54,6 +54,22 @@ class Ledger:
         """Return the membership in force after an entry."""
         return self.entries[index, term].force
 
+    # --- new clusters ----------------------------------------------------------------------------
+
+    def rewind(self, index, term):
+        """Forget all commits after ``index`` and all terms after ``term``, because a new cluster takes over there."""
+        self.entries = {key: known for key, known in self.entries.items() if key[1] <= term}
+        del self.committed[index + 1 :], self.states[index + 1 :]
+        self.places = {number: place for number, place in self.places.items() if place <= index}
+        self.changes, self.refused, self.leaders, self.votes = [], set(), {}, {}
+
+    def skip_to(self, snapshot):
+        """Continue at a restored snapshot, which has the last committed state at a higher index."""
+        gap = snapshot.index - self.highest
+        self.committed += [snapshot.term] * gap
+        self.states += [self.states[-1]] * gap
+        self.entries[snapshot.index, snapshot.term] = _Known(None, b"", None, snapshot.membership)
+
     # --- logs ------------------------------------------------------------------------------------
 
     def append(self, name, before, entry):
