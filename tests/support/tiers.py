@@ -78,6 +78,7 @@ TRANSPORTS = (
     "cluster/raft/",
     "cluster/test_transport_cost.py",
     "cluster/transactions/",
+    "docs/test_raft_recipes.py",
     "interop/test_tonic",
     "releases/test_raft_forwarding.py",
     "rpc/client/load_balancing/test_health_checks.py",
@@ -92,6 +93,8 @@ TRANSPORTS = (
     "rpc/transport/test_lagging_peer.py",
     "system/simulation/test_own_participants.py",
     "system/simulation/test_raft_disks.py",
+    "system/simulation/test_raft_life.py",
+    "system/simulation/test_transaction_procedures.py",
     "system/test_block_errors.py",
     "system/test_failing_loops.py",
 )

@@ -19,7 +19,7 @@ from support.simulation.transactions.variant import Variant
 from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
 
-__all__ = ["Bank"]
+__all__ = ["Bank", "resolver_of"]
 
 _CALM = 40.0
 """Seconds after the last fault in which everything has to be over: several times what any timer waits."""
@@ -31,6 +31,13 @@ _CROWD = 3
 """Transactions of each node that want the same two accounts at one moment."""
 _TURNS = 0.45
 """Seconds in which most of them commit: less than they would wait for one that does nothing."""
+
+
+def resolver_of(hosted):
+    """Return a resolver for nodes that each host the accounts which are named after ``hosted[node]``."""
+    return StaticNodeResolver(
+        [NodeInfo(NodeId(name), name, 1, NodeCapabilities((f"Account-{kind}",))) for name, kind in hosted.items()]
+    )
 
 
 def _variant_of(seed, random):
@@ -48,20 +55,18 @@ class Bank:
         self.variant = variant = variant or _variant_of(seed, world.random)
         world.network.conditions = variant.network
         names = "abcdefg"[: variant.nodes]
-        self.resolver = StaticNodeResolver(
-            [NodeInfo(NodeId(name), name, 1, NodeCapabilities((f"Account-{name}",))) for name in names]
-        )
+        self.resolver = resolver_of(dict(zip(names, names, strict=True)))
         self.accounts = [account(name, number) for name in names for number in range(variant.accounts)]
         self.ledger = Ledger(self.accounts)
         self.troubles = TransactionFaults(self)
         self.has_faults = True
+        self.stopped = set()
+        """The names of the nodes whose automatic restart is turned off."""
         self.members = {}
         for place, name in enumerate(names):
             member = self.members[name] = Member(self, world.host(name), old=place < variant.old)
             member.boot()
-        self.clients = Clients(self, variant.pace)
-        self.faults = Faults(world, variant.trouble, self.boot)
-        self.faults.kinds += self.troubles.kinds
+        self.start_load()
         world.after(2.0, self._operate)
 
     def __enter__(self):
@@ -69,6 +74,14 @@ class Bank:
 
     def __exit__(self, *_):
         self.world.__exit__()
+
+    def start_load(self):
+        """Start clients and faults, which last until the end of :meth:`run`."""
+        self.has_faults = True
+        self.world.network.conditions = self.variant.network
+        self.clients = Clients(self, self.variant.pace)
+        self.faults = Faults(self.world, self.variant.trouble, self.boot)
+        self.faults.kinds += self.troubles.kinds
 
     def run(self, transactions):
         """Run transactions under faults, then check convergence. Raises :class:`InvariantViolation`."""
@@ -79,13 +92,17 @@ class Bank:
         self.faults.end()
         self.has_faults = False
         world.network.conditions = _CALM_NETWORK
+        self.settle()
+        self._try_all()
+        self._crowd()
+
+    def settle(self):
+        """Let time pass, and check that everything has finished and that the balances are right."""
         self._calm(_CALM)
         self.clients.check()
         if left := [idle for member in self.members.values() if (idle := member.idle())]:
             raise InvariantViolation(f"unfinished after {_CALM:g} s without faults: {left}")
         self._close()
-        self._try_all()
-        self._crowd()
 
     def _calm(self, seconds):
         until = self.world.now + seconds
@@ -134,7 +151,8 @@ class Bank:
 
     def boot(self, host):
         """Start the node of a host."""
-        self.members[host.name].boot()
+        if host.name not in self.stopped:
+            self.members[host.name].boot()
 
     def ended(self, member, error):
         """Handle a node's exit. Only a disk fault may make it fail."""

@@ -32,6 +32,8 @@ class _Decisions:
         match record:
             case Decided(identity, participants):
                 self.open[identity] = _all_of(identity), participants
+            case Failed():
+                self.open[record.transaction_id] = _all_of(record.transaction_id), None
             case Finished(identity):
                 self.open.pop(identity, None)
 
@@ -216,7 +218,7 @@ class CheckedDecisionLog(_CheckedLog):
                 self._ledger.decide(identity, participants)
             case Finished(identity):
                 self._ledger.forget(identity)
-            case Failed():
+            case Failed() if record.transaction_id not in self._ledger.refusable:
                 raise InvariantViolation(f"{self._host.name}: {record}")
 
 

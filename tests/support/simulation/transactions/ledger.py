@@ -52,6 +52,8 @@ class Ledger:
         """How many changes of each account are durable there."""
         self.aborted = set()
         """The transactions reported as aborted, in particular to their clients."""
+        self.refusable = set()
+        """The commits that a participant may refuse, because it runs without the log that has its vote."""
 
     def state(self, account):
         """Return the state after all decisions."""
@@ -131,6 +133,10 @@ class Ledger:
         identity = message.transaction_id
         applied = self.applied.get(identity, ())
         match message:
+            case Acknowledge(success=False) if identity in self.refusable:
+                pass
+            case StatusResponse(state=state) if state.kind is StateKind.FAILED and identity in self.refusable:
+                pass
             case Vote(participant=account, vote=vote) if vote.kind is VoteKind.YES:
                 if (account, identity) not in self.voted:
                     raise InvariantViolation(f"{account} sent YES for {identity} before the vote was durable")

@@ -59,7 +59,8 @@ class Member:
         self.bank = bank
         self.host = host
         self.id = NodeId(host.name)
-        self.accounts = [account(host.name, number) for number in range(bank.variant.accounts)]
+        self.hosted = host.name
+        """The node whose accounts this one has. A move of the states changes it."""
         every = bank.variant.checkpoint
         self.decisions = CheckedDecisionLog(host, bank.ledger, every, bank.troubles.ambush)
         self.votes = CheckedVoteLog(host, bank.ledger, every, bank.troubles.ambush)
@@ -70,7 +71,13 @@ class Member:
         """How many logs the coordinator has had."""
         self.rotten = None
         """The bit that was flipped in one of its files: (path, bit)."""
+        self.has_volume = True
+        """Whether the next start finds its vote log. Otherwise it gets an empty one, which is not checked."""
         self._old = old
+
+    @property
+    def accounts(self):
+        return [account(self.hosted, number) for number in range(self.bank.variant.accounts)]
 
     @property
     def serving(self):
@@ -87,10 +94,8 @@ class Member:
         calls = Calls(self.host, bank.variant.transport, self._look_at, old=self._old)
         resolver = OwnResolver(bank, self._chance()) if bank.variant.transactions.batch_messages else bank.resolver
         sender = GrpcTransactionMessageSender(self.id, resolver, pool=calls)
-        participants = DurableParticipants(
-            self.id, sender, log=self.votes.open(self._open(DiskVoteLog, "votes")), config=bank.variant.participants
-        )
-        participants.register(f"Account-{self.host.name}", Account())
+        participants = DurableParticipants(self.id, sender, log=self._open_votes(), config=bank.variant.participants)
+        participants.register(f"Account-{self.hosted}", Account())
         coordinator = TransactionCoordinator(
             self.id,
             sender,
@@ -136,6 +141,11 @@ class Member:
             waiting = [getattr(side, "_waiters", {}), getattr(side, "_calls", {}), side._driver._journal._waiting]
             if any(waiting):
                 raise InvariantViolation(f"{side!r} has not woken all waiters: {waiting}")
+
+    def _open_votes(self):
+        if self.has_volume:
+            return self.votes.open(self._open(DiskVoteLog, "votes"))
+        return self._open(DiskVoteLog, f"empty-{self.host.lives}")
 
     def _open(self, kind, name):
         log = kind(Path("/") / name, files=self.host.disk, random=self._chance())

@@ -5,11 +5,14 @@ from __future__ import annotations
 from support.simulation.runs import annotate_failure, command, run_seeds
 from support.simulation.transactions.bank import Bank
 from support.simulation.transactions.own_participants import simulate_own
+from support.simulation.transactions.procedures import simulate_procedures
 
 __all__ = ["main", "run", "simulate"]
 
 TRANSACTIONS = 100
 """Transactions of one run, which is one seed; then the next seed begins with new nodes."""
+_PROCEDURES_EVERY = 5
+"""One seed in so many also follows the operator's procedures, which take about as long as its run."""
 
 
 def simulate(seed, transactions=TRANSACTIONS):
@@ -19,9 +22,11 @@ def simulate(seed, transactions=TRANSACTIONS):
         return bank
 
 
-def _simulate_both(seed):
+def _simulate_all(seed):
     bank = simulate(seed)
     simulate_own(seed)
+    if seed % _PROCEDURES_EVERY == 0:
+        simulate_procedures(seed)
     return bank
 
 
@@ -40,7 +45,7 @@ def run(seed, runs, say=print):
         "{begun:,} clients, {committed:,} commits, {snapshots:,} snapshots, {lives:,} node starts; money conserved, "
         "all agreed, nothing forgotten or in doubt"
     )
-    return run_seeds(_simulate_both, _count, summary, seed, runs, say)
+    return run_seeds(_simulate_all, _count, summary, seed, runs, say)
 
 
 def main(arguments=None):
