@@ -201,14 +201,9 @@ class StateChangePublisher:
 
     def look(self, driver: Driver, router: MessageRouter) -> None:
         """Publish any change made by the last driver turn."""
-        core, internals = driver.core, driver.core_internals
-        with_log = internals.bootstrap.with_log
-        if with_log and not self._joining and not core.log.last_index and internals.timer.is_long_outage:
-            self._joining = True
-            text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
-            _log.warning(text, self._node, min(with_log))
-        if core.newcomer:
-            self._warn_if_held_back(driver)
+        core = driver.core
+        if core.leader is None:
+            self._explain_wait(driver)
         membership, eligibility = core.log.membership, core.eligibility
         seen = membership, eligibility.logless, eligibility.newcomers, core.role, core.term, core.leader, driver.stopped
         # Fast path: most turns only replicate entries.
@@ -218,12 +213,14 @@ class StateChangePublisher:
             return
         self._seen = seen
         leader = self._leader()
+        if core.leader is not None:
+            self._is_held_back = False
         self._eligibility.update(core)
         if not driver.stopped:
             router.update_addresses(membership.addresses)
             router.use_hints(hints_of(membership))
             is_voter = core.id in core.log.voters
-            is_transfer = internals.transfer.explains(core.term, core.vote)
+            is_transfer = driver.core_internals.transfer.explains(core.term, core.vote)
             now = anyio.current_time()
             self._leaders.update(core.role, core.term, leader, now, is_voter=is_voter, is_transfer=is_transfer)
         self._notify_handlers(driver)
@@ -232,18 +229,22 @@ class StateChangePublisher:
         if observed.raft is not None and not driver.stopped:
             self._emit(observed.raft, core.role.value, core.term, core.leader)
 
-    def _warn_if_held_back(self, driver: Driver) -> None:
-        """Warn once for each time that a node loses its leader and may not start an election."""
-        if driver.core.leader is not None:
-            self._is_held_back = False
-        elif not self._is_held_back and driver.is_held_back:
+    def _explain_wait(self, driver: Driver) -> None:
+        """Warn once if a node without a leader may not found a cluster, or may not start an election."""
+        core, internals = driver.core, driver.core_internals
+        with_log = internals.bootstrap.with_log
+        if with_log and not self._joining and not core.log.last_index and internals.timer.is_long_outage:
+            self._joining = True
+            text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
+            _log.warning(text, self._node, min(with_log))
+        if not self._is_held_back and driver.is_held_back:
             self._is_held_back = True
             _log.warning(
                 "%s starts no Raft election: it is catching up, and its log ends at index %d, before the cluster got "
                 "its present voters. Start the nodes that have kept their logs, and check that they reach this one. "
                 "If those logs are lost for good, force a new cluster or restore a backup",
                 self._node,
-                driver.core.log.last_index,
+                core.log.last_index,
             )
 
     def _notify_handlers(self, driver: Driver) -> None:
