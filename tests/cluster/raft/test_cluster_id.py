@@ -7,6 +7,8 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net._cluster.raft.core.cluster_id import with_latest_id
+from orbit_net._cluster.raft.core.membership import hinted, hints_of
 from orbit_net._cluster.raft.core.messages import HardState, Snapshot
 from orbit_net.errors import RaftError
 from orbit_net.model import NodeId
@@ -180,3 +182,18 @@ async def test_empty_nodes_join_the_surviving_member_instead_of_bootstrapping(ca
         with anyio.fail_after(30):
             assert [await node.wait_leader() for node in empty] == [NodeId("a")] * 2
         await until(lambda: all(node.status().membership.cluster == FOUNDED for node in empty))
+
+
+def test_forced_log_gets_the_latest_id_wherever_it_has_one_and_keeps_its_hints():
+    def members(number):
+        return hinted(replace(Membership.of("a"), cluster=number), [("a", "here")])
+
+    entries = [Entry(1, 1, membership=members(7)), Entry(1, 2, b"x"), Entry(2, 3, membership=members(9))]
+    unforced = entries[:2]
+    assert with_latest_id(Snapshot(), unforced)[1] is unforced
+
+    snapshot, renewed = with_latest_id(Snapshot(membership=members(0)), entries)
+    assert snapshot.membership.cluster == 0
+    assert renewed == entries
+    assert [entry.membership and entry.membership.cluster for entry in renewed] == [9, None, 9]
+    assert hints_of(renewed[0].membership) == (("a", "here"),)

@@ -1533,3 +1533,17 @@ def test_ticks_before_the_due_one_have_no_effect(seed):
                 assert (node.core.has_ready, node.core.status()) == (False, before)
             net.tick(1, node.name)
     assert skipped > 1_000
+
+
+def test_leader_that_steps_down_names_a_successor_if_there_is_one():
+    net, alone = Net(3), Net(1)
+    for each in (net, alone):
+        internals_of(each.elect("a")).step_down()
+        each.settle()
+    assert net.leader().id != "a"
+    assert alone.leader() is None
+
+
+def test_successor_is_never_a_learner():
+    net = Net(1, learners="l")
+    assert net.elect("a").tracker.successor() is None
