@@ -73,20 +73,22 @@ async def assert_all_have(cluster, values):
 @pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("emptied", [[A], [A, B]], ids=["the founder", "two nodes"])
-async def test_emptied_nodes_elect_nobody_where_they_were_the_only_voters(emptied, restarts, caplog):
+@pytest.mark.parametrize("members", [(), (A, B, C)], ids=["no list", "all listed, as on an OrbitNode"])
+async def test_emptied_nodes_elect_nobody_where_they_were_the_only_voters(members, emptied, restarts, caplog):
     async with memory_cluster([A], config=ONE_BY_ONE) as cluster:
         indexes = await grow(cluster)
-        await copy_until(cluster, emptied, indexes[len(emptied)])
+        await copy_until(cluster, emptied, indexes[len(emptied)], members)
         await cluster.stop(C)
         cluster.drops = lambda message: False
         for node in emptied if restarts else ():
             await cluster.stop(node)
-            await cluster.start(node, [])
+            await cluster.start(node, members)
         await assert_nobody_leads(cluster, emptied)
-        with pytest.raises(OutcomeUnknown, match="is catching up and starts no election; start the nodes"):
-            await cluster.nodes[A].wait_leader()
-        [warning] = [text for text in warnings_of(caplog) if text.startswith(f"{A} starts no Raft election")]
-        assert "force a new cluster" in warning
+        if not (members and restarts):  # there it campaigns, but needs the votes of all that it lists
+            with pytest.raises(OutcomeUnknown, match="is catching up and starts no election; start the nodes"):
+                await cluster.nodes[A].wait_leader()
+            [warning] = [text for text in warnings_of(caplog) if text.startswith(f"{A} starts no Raft election")]
+            assert "force a new cluster" in warning
 
         await cluster.start(C, [])
         await write(cluster, "after")
