@@ -170,6 +170,16 @@ _RENAMED: Final = {
     ("_cluster.transactions", "_cluster.transactions.storage"): ("disk encoding folder_owner format1 journal log"),
     ("_cluster.transactions", "_cluster.transactions.placement"): ("custody"),
     ("_cluster.transactions.core", "_cluster.transactions.core"): ("step=effects"),
+    ("_cluster.raft", "_cluster.raft.applying"): ("applier waiters unknown_outcome"),
+    ("_cluster.raft", "_cluster.raft.snapshots"): ("compactor snapshot_reader=reader snapshot_intake=intake"),
+    ("_cluster.raft", "_cluster.raft.storage"): ("storage_adapter=adapter storage_writer=writer"),
+    ("_cluster.raft", "_cluster.raft.running"): ("driver ticker disk_watch node_stats"),
+    ("_cluster.raft", "_cluster.raft.sending"): (
+        "grpc_transport peer lingering_channels routing call_sender basic_messages orbit_rs_requests"
+    ),
+    ("_cluster.raft", "_cluster.raft.members"): ("removal member_check address_hints"),
+    ("_cluster.raft", "_cluster.raft.events"): ("event_notifier=notifier notifications"),
+    ("_cluster.raft", "_cluster.raft.key_value"): ("keyvalue=store copy_on_write"),
     ("_rpc.http2", "_rpc.http2"): ("receipts=progress"),
     ("_rpc.server", "_rpc.server"): ("responder=call_state"),
     ("_base", "_base"): ("relocated=moved"),
