@@ -249,7 +249,7 @@ def test_parser_passes_the_self_check_of_merging(library, monkeypatch):
 @relies_on("_sock", "CoreConnection")
 @pytest.mark.once
 def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
-    """_cluster/state/postgres_connection.py closes that file."""
+    """_cluster/postgres/connection.py closes that file."""
     from inspect import getsource
 
     from pg8000.core import CoreConnection

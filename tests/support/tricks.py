@@ -58,7 +58,7 @@ EXCEPTION_TEXTS = {
     "_cluster/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
     "_cluster/node/configuration/sources.py": "takes the line number from tomllib's error",
     "_cluster/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
-    "_cluster/state/postgres_connection.py": "rewords pg8000's error for a closed connection",
+    "_cluster/postgres/connection.py": "rewords pg8000's error for a closed connection",
     "_cluster/transactions/postgres/drivers.py": "finds why psycopg or PgBouncer cannot connect, which has no code",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
@@ -155,7 +155,7 @@ REQUIRED = {
     "testing/clock.py": {"_clock_resolution", "_runner", "_selector"},
     # The packages in BOUNDED.
     "_cluster/keyspace/watch_stream.py": {"_unknown_fields"},
-    "_cluster/state/postgres_connection.py": {"CoreConnection", "_sock"},
+    "_cluster/postgres/connection.py": {"CoreConnection", "_sock"},
     "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},
     "_rpc/codec/runtime.py": {"_unknown_fields"},
     "_rpc/http2/hpack.py": {"dynamic_entries", "table_size_changes"},

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from orbit_net._cluster.state.store import CommitFailed, Conflict, Fenced, Record
-from orbit_net.errors import StorageError
+from orbit_net._cluster.unusable import Unusable as Unusable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping, Sequence
 
     from orbit_net._cluster.state.store import Due, Write
+    from orbit_net.errors import StorageError
 
 Commit: TypeAlias = "Sequence[Write]"
 Outcome: TypeAlias = "Sequence[int] | StorageError"
@@ -20,10 +21,6 @@ FORMAT: Final = 1
 """The version of the stored layouts. Each store records it."""
 PAGE: Final = 96
 """Maximum records per read. Of the greatest size, they still fit a response of 64 MiB."""
-
-
-class Unusable(StorageError):
-    """The store cannot be used until an operator acts: its format, its permissions or the credentials are wrong."""
 
 
 class Locked(CommitFailed):

@@ -14,9 +14,9 @@ import time
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._cluster.postgres.backends import LOCK_CLASS, Backends
+from orbit_net._cluster.postgres.connection import STANDBY, Connector, describe, sqlstate
 from orbit_net._cluster.state.backend import FORMAT, Locked, Rejected, Unconfirmed, Unusable, check_format
-from orbit_net._cluster.state.postgres_backends import LOCK_CLASS, Backends
-from orbit_net._cluster.state.postgres_connection import STANDBY, Connector, describe, sqlstate
 from orbit_net._cluster.state.postgres_replication import HORIZON, ORIGIN, Horizons
 from orbit_net._cluster.state.sql import NotConfirmed, SqlBackend
 from orbit_net._cluster.state.store import Due, Record
@@ -25,8 +25,8 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from orbit_net._cluster.state.postgres_connection import Statement
-    from orbit_net._cluster.state.postgres_settings import PostgresSettings
+    from orbit_net._cluster.postgres.connection import Statement
+    from orbit_net._cluster.postgres.settings import PostgresSettings
     from orbit_net._cluster.state.store import Write
 
 _log: Final = logging.getLogger("orbit_net.node")

@@ -48,10 +48,10 @@ CONNECTIONS = {
     "_cluster/node/client/cluster_client.py": ["`connect()`"],
     "_cluster/node/reach/probe.py": ["Probes"],
     "_cluster/raft/sending/grpc_transport.py": ["Raft"],
-    "_cluster/state/postgres_connection.py": ["State in PostgreSQL"],
+    "_cluster/postgres/connection.py": ["State in PostgreSQL"],
     "_cluster/transactions/sending/grpc_transport.py": ["Transactions"],
     "_cluster/actors/links/link_pool.py": ["Actor links"],
-    "_cluster/state/postgres_socket.py": ["State in PostgreSQL"],
+    "_cluster/postgres/sockets.py": ["State in PostgreSQL"],
 }
 """The modules that open connections, and their rows in the manual. A new one must use ``_cluster/silence.py``."""
 OPENS = re.compile(

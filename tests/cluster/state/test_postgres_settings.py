@@ -5,7 +5,7 @@ import traceback
 
 import pytest
 
-from orbit_net._cluster.state.postgres_settings import Host, PostgresSettings
+from orbit_net._cluster.postgres.settings import Host, PostgresSettings
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import StateSettings
 from support.state_stores import store_of

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from orbit_net._cluster.state.postgres_socket import tls_context
+from orbit_net._cluster.postgres.sockets import tls_context
 
 pytestmark = [
     pytest.mark.slow,

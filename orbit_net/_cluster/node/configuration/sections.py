@@ -26,7 +26,7 @@ from orbit_net._cluster.node.configuration.kinds import (
     WrongValue,
     is_secret,
 )
-from orbit_net._cluster.state import postgres_string
+from orbit_net._cluster.postgres import connection_string
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
 from orbit_net.directory import EtcdSettings
 from orbit_net.errors import ConfigurationError
@@ -168,7 +168,7 @@ class _ConnectionString(Secret):
     def read(self, value: Any) -> str:
         text = Secret.read(self, value)
         try:
-            postgres_string.parse(text)
+            connection_string.parse(text)
         except ConfigurationError as error:
             raise WrongValue(value, f"a valid connection string, but {error}") from None
         return text

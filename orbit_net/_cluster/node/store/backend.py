@@ -15,11 +15,11 @@ from orbit_net._cluster.node.configuration.sections import MEMORY
 from orbit_net._cluster.node.directories import etcd_arguments
 from orbit_net._cluster.node.store.guard import StoreGuard
 from orbit_net._cluster.node.store.record import has_recorded_identity
+from orbit_net._cluster.postgres.settings import PostgresSettings
 from orbit_net._cluster.silence import libpq_keepalive
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._cluster.state.postgres_settings import PostgresSettings
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

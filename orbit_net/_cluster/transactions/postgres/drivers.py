@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from orbit_net._cluster.state.backend import Unusable
+from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:

@@ -93,7 +93,7 @@ def _connector(text: str) -> Callable[[], Any]:
     if not text.strip():  # an unset variable must not select libpq's default database
         raise invalid_argument("connect", text, "a PostgreSQL connection string, such as postgresql://app@db/bank")
     try:
-        from orbit_net._cluster.state.postgres_dbapi import connector  # noqa: PLC0415 - an extra
+        from orbit_net._cluster.postgres.dbapi import connector  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(f"a connection string needs {error.name}: {install_command('postgres')}") from None
     try:

@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.aio.thread_pool import ThreadPool
 from orbit_net._base.aio.threads import run_cleanup
 from orbit_net._base.strict_json import read_json
-from orbit_net._cluster.state.backend import Unusable
+from orbit_net._cluster.postgres.backends import Backends
+from orbit_net._cluster.postgres.connection import STANDBY, Connector, describe, sqlstate
+from orbit_net._cluster.postgres.settings import PostgresSettings
 from orbit_net._cluster.state.postgres import SETTINGS
-from orbit_net._cluster.state.postgres_backends import Backends
-from orbit_net._cluster.state.postgres_connection import STANDBY, Connector, describe, sqlstate
-from orbit_net._cluster.state.postgres_settings import PostgresSettings
 from orbit_net._cluster.transactions.core.coordinator import LOST
 from orbit_net._cluster.transactions.core.records import Decided, Failed
 from orbit_net._cluster.transactions.replicas import schema
 from orbit_net._cluster.transactions.replicas.rounds import Result, Rewound, Slot, has_lost_writes, state_of
 from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.transaction_id import family_of, is_shared
+from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.state.postgres_connection import PostgresConnection, Statement
+    from orbit_net._cluster.postgres.connection import PostgresConnection, Statement
     from orbit_net._cluster.transactions.core.records import Finished
     from orbit_net._cluster.transactions.replicas.rounds import Round
     from orbit_net.model import NodeId

@@ -13,7 +13,7 @@ from string import whitespace
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from orbit_net._base.text_files import encoding_of
-from orbit_net._cluster.state.postgres_string import PARAMETERS, SSL_MODES, add, parse, unescape
+from orbit_net._cluster.postgres.connection_string import PARAMETERS, SSL_MODES, add, parse, unescape
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -10,14 +10,14 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._cluster.state.backend import Unusable
-from orbit_net._cluster.state.postgres_settings import user_file
+from orbit_net._cluster.postgres.settings import user_file
+from orbit_net._cluster.unusable import Unusable
 from orbit_net._rpc.transport.sockets.socket import tune
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit_net._cluster.state.postgres_settings import Host
+    from orbit_net._cluster.postgres.settings import Host
 
 _SSL_REQUEST: Final = struct.pack("!ii", 8, 80_877_103)
 _TCP_OPTIONS: Final = {

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from pg8000.core import Context, CoreConnection  # type: ignore[import-untyped]
 from pg8000.exceptions import DatabaseError  # type: ignore[import-untyped]
 
-from orbit_net._cluster.state.backend import Unusable
-from orbit_net._cluster.state.postgres_scram import Scram
-from orbit_net._cluster.state.postgres_socket import addresses, open_socket, start_tls, tls_context
-from orbit_net._cluster.state.postgres_string import raw
+from orbit_net._cluster.postgres.connection_string import raw
+from orbit_net._cluster.postgres.scram import Scram
+from orbit_net._cluster.postgres.sockets import addresses, open_socket, start_tls, tls_context
+from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
     import socket
 
-    from orbit_net._cluster.state.postgres_settings import Host, PostgresSettings
+    from orbit_net._cluster.postgres.settings import Host, PostgresSettings
 
 Statement: TypeAlias = tuple[Any, ...]
 """SQL, followed by the values of ``$1``, ``$2`` and so on."""

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from pg8000.dbapi import Connection  # type: ignore[import-untyped]
 
-from orbit_net._cluster.state.postgres_connection import Connector, PostgresConnection
-from orbit_net._cluster.state.postgres_settings import PostgresSettings
+from orbit_net._cluster.postgres.connection import Connector, PostgresConnection
+from orbit_net._cluster.postgres.settings import PostgresSettings
 
 if TYPE_CHECKING:
     from collections.abc import Callable

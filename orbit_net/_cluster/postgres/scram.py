@@ -15,8 +15,8 @@ from typing import Final
 
 from asn1crypto.x509 import Certificate  # type: ignore[import-untyped]
 
-from orbit_net._cluster.state.backend import Unusable
-from orbit_net._cluster.state.postgres_string import raw
+from orbit_net._cluster.postgres.connection_string import raw
+from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import StorageError
 
 _PLAIN: Final = b"SCRAM-SHA-256"

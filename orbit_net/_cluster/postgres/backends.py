@@ -21,11 +21,11 @@ from secrets import randbits
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.state.postgres_connection import describe, sqlstate
+from orbit_net._cluster.postgres.connection import describe, sqlstate
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.state.postgres_connection import Connector, PostgresConnection
+    from orbit_net._cluster.postgres.connection import Connector, PostgresConnection
 
 LOCK_CLASS: Final = int.from_bytes(b"Orbc")
 """The first key of those locks. The second is the connection's ``tag``."""
