@@ -132,6 +132,30 @@ groups:
         annotations:
           summary: "{{ $labels.orbit_node }} of {{ $labels.job }} waits for the decision of a transaction since {{ $value | humanizeDuration }}"
           description: Its actors are locked until the coordinator answers. Bring that node back, with its log.
+      - alert: OrbitCommitUnfinished
+        expr: max by (job, orbit_node) (time() - orbit_transactions_unfinished_since_seconds and orbit_transactions_unfinished > 0) > 120
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} has had an unfinished commit for {{ $value | humanizeDuration }}"
+          description: A participant has not applied it yet. Its node or its database is down, or its log names the cause.
+      - alert: OrbitCommitRefused
+        expr: max by (job, orbit_node) (orbit_transactions_refused) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.orbit_node }} of {{ $labels.job }} has {{ $value }} commits that a participant has refused"
+          description: Each is applied only in part. Repair that participant's data, and then call forget() on the coordinator.
+      - alert: OrbitSharedLogFailing
+        expr: max by (job, orbit_node) (orbit_shared_log_failing) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A replica of {{ $labels.orbit_node }} of {{ $labels.job }} cannot use its shared log"
+          description: Its transactions abort. Its log names the cause. It reconnects by itself, unless the database has lost writes.
       - alert: OrbitStateStoreFailing
         expr: max by (job, orbit_node, orbit_cause) (orbit_state_store_failing) == 1
         for: 1m

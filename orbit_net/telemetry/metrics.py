@@ -15,11 +15,13 @@ from orbit_net.telemetry import (
     balancing_metrics,
     call_metrics,
     connection_metrics,
+    coordinator_metrics,
     raft_metrics,
     transaction_metrics,
 )
 from orbit_net.telemetry.call_metrics import CallMetrics
 from orbit_net.telemetry.call_names import CallNames
+from orbit_net.telemetry.coordinator_metrics import CoordinatorMetrics
 from orbit_net.telemetry.registry import Tallies
 from orbit_net.telemetry.transaction_metrics import TransactionMetrics
 
@@ -37,6 +39,7 @@ _RARE: Final = (
     *balancing_metrics.INSTRUMENTS,
     *actor_metrics.INSTRUMENTS,
     *transaction_metrics.INSTRUMENTS,
+    *coordinator_metrics.INSTRUMENTS,
     *raft_metrics.INSTRUMENTS,
 )
 
@@ -85,6 +88,7 @@ class Metrics:
         self._calls = CallMetrics(self._max_series, self._names)
         self._tallies = Tallies(_RARE, self._max_series)
         self._transactions = TransactionMetrics(self._tallies)
+        self._coordinators = CoordinatorMetrics(self._tallies)
         if was_open:
             self.open()
 
@@ -108,7 +112,7 @@ class Metrics:
                     actor_metrics.duration_counter(tallies),
                     *actor_metrics.KINDS,
                 ),
-                observe(self._transactions.count, TransactionPhase),
+                observe_or_count(self._transactions.count, self._coordinators.count_fence, TransactionPhase),
                 observe(partial(raft_metrics.count_raft, tallies=tallies), *raft_metrics.KINDS),
             ]
         return self
@@ -127,6 +131,8 @@ class Metrics:
     def families(self) -> Iterator[Family]:
         """Yield each metric's definition with its current value for each label set."""
         notice_fork()
+        if self._observations:
+            self._coordinators.read()
         yield from self._calls.families()
         yield from self._tallies.families()
 

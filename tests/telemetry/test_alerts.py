@@ -21,6 +21,11 @@ NAMES = [
 
 SERVER = 'job="shop", instance="a", grpc_method="shop.Shop/Buy"'
 CLIENT = 'job="shop", instance="a", grpc_method="shop.Shop/Buy", grpc_target="dns:///shop:1"'
+NODE = 'job="shop", instance="a", orbit_node="a"'
+UNFINISHED = f"orbit_transactions_unfinished{{{NODE}}}"
+UNFINISHED_SINCE = f"orbit_transactions_unfinished_since_seconds{{{NODE}}}"
+REFUSED = f"orbit_transactions_refused{{{NODE}}}"
+LOG_FAILING = f"orbit_shared_log_failing{{{NODE}}}"
 STORE_FAILING = 'orbit_state_store_failing{job="shop", instance="a", orbit_node="a", orbit_cause="unavailable"}'
 STORE_ROLLBACKS = 'orbit_state_store_rollbacks_total{job="shop", instance="a", orbit_node="a"}'
 
@@ -103,6 +108,11 @@ CASES = {
     "a slow state machine": ({raft("apply_lag", "a"): "2000x40"}, {"OrbitRaftApplyLag"}),
     "a doubt": ({doubts(): "1x40", doubts("_since_seconds"): "60x40"}, {"OrbitTransactionsInDoubt"}),
     "no doubt": ({doubts(): "0x40", doubts("_since_seconds"): "0x40"}, set()),
+    "an unfinished commit": ({UNFINISHED: "1x40", UNFINISHED_SINCE: "60x40"}, {"OrbitCommitUnfinished"}),
+    "commits that finish": ({UNFINISHED: "5x40", UNFINISHED_SINCE: "0+60x40"}, set()),
+    "a refused commit": ({REFUSED: "0x20 1x20"}, {"OrbitCommitRefused"}),
+    "a shared log that is down": ({LOG_FAILING: "1x40"}, {"OrbitSharedLogFailing"}),
+    "a failover of the shared log": ({LOG_FAILING: "0x29 1 0x9"}, set()),
     "a working state store": ({STORE_FAILING: "0x40", STORE_ROLLBACKS: "0x40"}, set()),
     "a state store that is down": ({STORE_FAILING: "1x40"}, {"OrbitStateStoreFailing"}),
     "a brief outage of the state store": ({STORE_FAILING: "0x29 1 0x9"}, set()),

@@ -22,7 +22,10 @@ class Audience(Protocol):
         """Emit an :class:`~orbit_net.observe.Event` to its subscribers."""
 
     def count(self, kind: type[Any], labels: tuple[str, ...], seconds: float) -> None:
-        """Record what the metrics would take from an event of this class. Only if :attr:`only_counts` is true."""
+        """Record what the metrics would take from an event of this class.
+
+        Call it only if :attr:`only_counts` is true, or for a kind that is no event.
+        """
 
 
 class CallAudience(Protocol):
