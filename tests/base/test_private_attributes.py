@@ -262,7 +262,7 @@ def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
 @pytest.mark.slow
 @pytest.mark.posix("needs PostgreSQL")
 def test_pg8000_keeps_the_process_id_and_the_transaction_status_that_the_server_has_sent():
-    """_cluster/transactions/postgres/drivers.py: detects a pooler, and a transaction that apply() has ended."""
+    """_cluster/postgres/drivers.py: detects a pooler, and a transaction that apply() has ended."""
     from pg8000.dbapi import connect
 
     with postgres() as server:

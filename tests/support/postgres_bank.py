@@ -130,7 +130,7 @@ async def nodes(connect, apply=change, *, shops=0, directory=None, config=FAST, 
     """Yield the node ``bank``, which hosts the accounts and a built-in counter, and then ``shops`` further nodes."""
     names = [BANK, *(NodeId(f"shop{number}") for number in range(shops))]
     ports = dict(zip(names, free_ports(len(names)), strict=True))
-    types = {BANK: ("Account", "Counter")}
+    types = {BANK: ("Account", "Counter", "West")}  # a test may register the last
     resolver = StaticNodeResolver(
         [NodeInfo(name, "127.0.0.1", port, NodeCapabilities(types.get(name, ()))) for name, port in ports.items()]
     )

@@ -21,6 +21,7 @@ PASSWORD = "s3cret/of@the:test"
 
 _FOUND = [*filter(None, [os.environ.get("POSTGRES_BIN")]), *sorted(Path("/usr/lib/postgresql").glob("*/bin"))[::-1]]
 _PGBOUNCER = os.environ.get("PGBOUNCER") or shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+_INITDB = ("-U", "orbit", "-A", "scram-sha-256", "--pwfile=password", "-E", "UTF8", "--no-locale", "-N")
 # PostgreSQL does not run as root.
 _USER = {"user": "nobody", "group": 65534, "extra_groups": []} if os.name == "posix" and os.geteuid() == 0 else {}
 
@@ -49,9 +50,8 @@ class Postgres:
             self._options["ssl_ca_file"] = self.folder / "ca.crt"
         for path in (self.folder, *self.folder.iterdir()) if _USER else ():
             shutil.chown(path, _USER["user"])
-        arguments = ["-U", "orbit", "-A", "scram-sha-256", "--pwfile=password", "-E", "UTF8", "--no-locale", "-N"]
         if primary is None:
-            self._run("initdb", "-D", "data", *arguments).check_returncode()
+            self._run("initdb", "-D", "data", *_INITDB).check_returncode()
         else:
             self._run("pg_basebackup", "-D", "data", "-RN", "-c", "fast", "-p", str(primary.port)).check_returncode()
         hba = self.folder / "data" / "pg_hba.conf"
@@ -88,6 +88,19 @@ class Postgres:
         # Not SELECT pg_promote(), which the replay of the remaining log may cancel.
         done = self._run("pg_ctl", "promote", "-D", "data")
         assert not done.returncode, done.stderr
+
+    def upgrade(self):
+        """Stop the server, move its data into a new cluster with pg_upgrade, and start it again."""
+        self._process.send_signal(signal.SIGINT)
+        self._process.wait()
+        self._process = None
+        self._run("initdb", "-D", "new", *_INITDB).check_returncode()
+        places = ["-b", _FOUND[0], "-d", "data", "-D", "new", "-p", str(self.port), "-P", str(self.port)]
+        done = self._run("pg_upgrade", "--no-sync", "--link", *places)
+        assert not done.returncode, done.stdout
+        (self.folder / "data").rename(self.folder / "old")
+        (self.folder / "new").rename(self.folder / "data")
+        self.start()
 
     def wait_for(self, statement, expected):
         """Poll until a query has the expected output."""
@@ -154,20 +167,20 @@ unix_socket_dir =
 auth_type = scram-sha-256
 auth_file = users
 pool_mode = transaction
-default_pool_size = 3
+default_pool_size = {size}
 server_round_robin = 1
 """
 
 
 @contextmanager
-def pgbouncer(server):
+def pgbouncer(server, users=("orbit",), size=3):
     """Run PgBouncer in transaction mode, and yield its port. Successive transactions get different connections."""
     if _PGBOUNCER is None:
         pytest.skip("no PgBouncer: install it with 'apt-get install pgbouncer', or set $PGBOUNCER")
     [port] = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="orbit-pgbouncer-") as folder:
-        Path(folder, "pgbouncer.ini").write_text(_POOLER.format(server=server.port, port=port), "utf-8")
-        Path(folder, "users").write_text(f'"orbit" "{PASSWORD}"\n', "utf-8")
+        Path(folder, "pgbouncer.ini").write_text(_POOLER.format(server=server.port, port=port, size=size), "utf-8")
+        Path(folder, "users").write_text("".join(f'"{user}" "{PASSWORD}"\n' for user in users), "utf-8")
         for path in (folder, *Path(folder).iterdir()) if _USER else ():
             shutil.chown(path, _USER["user"])
         with Path(folder, "log").open("wb") as log:

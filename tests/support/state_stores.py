@@ -79,11 +79,12 @@ def keyspace_store(cluster, *names):
 
 
 class Relay:
-    """Forwards connections to ``target``, a port on loopback."""
+    """Forwards connections to ``target``, a port on loopback. ``requests`` has what the clients have sent."""
 
     def __init__(self, target):
         self.target = target
         self.port = 0
+        self.requests = []
         self._fault = None
         self._links = []
 
@@ -103,6 +104,8 @@ class Relay:
         async def copy(source, sink, is_request):
             with suppress(anyio.BrokenResourceError, anyio.ClosedResourceError):
                 async for data in source:
+                    if is_request:
+                        self.requests.append(data)
                     if is_request and self._fault and self._fault[0] in data:
                         faults.append(self._fault[1])
                         self._fault = None

@@ -75,6 +75,7 @@ TRANSPORTS = (
     "cluster/actors/test_fuzz.py",
     "cluster/node/test_silence.py",
     "cluster/orbit_rs/",
+    "cluster/postgres/",
     "cluster/raft/",
     "cluster/test_transport_cost.py",
     "cluster/transactions/",

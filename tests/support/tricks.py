@@ -27,7 +27,7 @@ PATCHES = {
 """Changes to a class or a module that belongs to another library or to the program."""
 
 INSTANCE_PATCHES = {
-    "_cluster/transactions/postgres/drivers.py": "replaces cursor, transaction and close on its own connections",
+    "_cluster/transactions/postgres/guard.py": "replaces cursor, transaction and close on its own connections",
 }
 """Changes to a single object of another library. The probe is ``cluster/transactions/postgres/test_apply.py``."""
 
@@ -57,9 +57,8 @@ EXCEPTION_TEXTS = {
     "_cluster/directory/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
     "_cluster/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
     "_cluster/node/configuration/sources.py": "takes the line number from tomllib's error",
+    "_cluster/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
     "_cluster/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
-    "_cluster/postgres/connection.py": "rewords pg8000's error for a closed connection",
-    "_cluster/transactions/postgres/drivers.py": "finds why psycopg or PgBouncer cannot connect, which has no code",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
@@ -113,7 +112,7 @@ OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
     "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
     "_base/aio/threads.py": {"_reset_threadpool_after_fork"},
-    "_cluster/transactions/postgres/drivers.py": {"_backend_key_data", "_in_transaction"},
+    "_cluster/postgres/drivers.py": {"_backend_key_data", "_in_transaction"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
     "_rpc/codec/merging/betterproto.py": {"_betterproto"},
     "_rpc/codec/merging/buf.py": {"_from_binary", "_merge_from_binary"},

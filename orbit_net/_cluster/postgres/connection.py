@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+import socket
 import ssl
 import struct
 import time
 from contextlib import suppress
 from functools import cache
+from math import inf
 from secrets import token_urlsafe
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -15,24 +17,19 @@ from pg8000.core import Context, CoreConnection  # type: ignore[import-untyped]
 from pg8000.exceptions import DatabaseError  # type: ignore[import-untyped]
 
 from orbit_net._cluster.postgres.connection_string import raw
+from orbit_net._cluster.postgres.errors import describe
 from orbit_net._cluster.postgres.scram import Scram
 from orbit_net._cluster.postgres.sockets import addresses, open_socket, start_tls, tls_context
+from orbit_net._cluster.postgres.standby import IS_STANDBY
 from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
-    import socket
-
     from orbit_net._cluster.postgres.settings import Host, PostgresSettings
 
 Statement: TypeAlias = tuple[Any, ...]
 """SQL, followed by the values of ``$1``, ``$2`` and so on."""
 
-STANDBY: Final = "the server is a standby, whose data may be outdated: connect to the primary"
-_PERMANENT: Final = ("28", "3D", "3F", "42")
-"""SQLSTATE classes: invalid authorization, unknown database, unknown schema, and missing privileges or tables."""
-_PERMANENT_IN_POOLER: Final = ("authentication failed", "no such ", "unsupported startup parameter", "SSL required")
-"""PgBouncer reports every error as SQLSTATE 08P01, so only the text identifies these."""
 _OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
 _METHODS: Final = {3: "password", 5: "md5", _SASL: "scram-sha-256"}
 """The supported authentication requests, by their names in ``require_auth``."""
@@ -40,27 +37,6 @@ _CANCEL_REQUEST: Final = struct.pack("!i", 80_877_102)
 _CANCEL_TIMEOUT: Final = 1.0
 """Seconds for each step of cancelling a statement, after which the link counts as dead."""
 _HEADER: Final = struct.Struct("!ci")
-
-
-def sqlstate(error: BaseException) -> str:
-    """Return the code of an error that the server sent, or an empty string."""
-    return str(error.args[0].get("C", "")) if _is_from_server(error) else ""
-
-
-def _is_from_server(error: BaseException) -> bool:
-    return isinstance(error, DatabaseError) and isinstance(error.args[0], dict)
-
-
-def describe(error: BaseException) -> tuple[type[StorageError], str]:
-    """Return the class and the cause to report for an error of the server, the driver or the socket."""
-    if _is_from_server(error):
-        # Only the primary message: the details can quote stored data.
-        code, text = sqlstate(error), error.args[0].get("M", "")
-        is_permanent = code.startswith(_PERMANENT) or (code == "08P01" and any(p in text for p in _PERMANENT_IN_POOLER))
-        return Unusable if is_permanent else StorageError, f"{text} (SQLSTATE {code})"
-    cause = error.__cause__ or error
-    kind = Unusable if isinstance(cause, (Unusable, ssl.SSLCertVerificationError)) else StorageError
-    return kind, "closed by the server" if str(cause) == "network error" else str(cause) or type(cause).__name__
 
 
 class PostgresConnection(CoreConnection):  # type: ignore[misc]
@@ -177,7 +153,10 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
 
         A pipeline that breaks off keeps its locks: no timeout of PostgreSQL applies between two of its messages.
         """
-        text = ";".join(map(_with_literals, statements))
+        return self.run_text(";".join(map(_with_literals, statements)))
+
+    def run_text(self, text: str) -> list[Any]:
+        """Execute the statements of one text without parameters, and return the rows of all."""
         self.socket.sendall(_message(b"Q", text.encode() + b"\0"))
         return self._rows(Context(text), None)
 
@@ -238,6 +217,12 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
         finally:
             other.close()
 
+    def interrupt(self) -> None:
+        """Make the current and all later statements fail. Any thread may call this."""
+        with suppress(OSError):
+            # Not the method of SSLSocket, which removes the encryption while another thread may be writing.
+            socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
+
     def close(self) -> None:
         """Close the connection. Never raises, which would hide the error that is the reason for closing."""
         file: Any = getattr(self, "_sock", None)
@@ -297,8 +282,12 @@ class Connector:
         default = "read-write" if len(settings.hosts) > 1 else "primary"
         self._must_write = settings.parameters.get("target_session_attrs", default) == "read-write"
 
-    def connect(self) -> PostgresConnection:
-        """Return a new connection. The :class:`StorageError` has the cause for each host that was tried."""
+    def connect(self, limit: float = inf) -> PostgresConnection:
+        """Return a new connection. The :class:`StorageError` has the cause for each host that was tried.
+
+        ``limit`` lowers the seconds for each address.
+        """
+        timeout = min(self._connect_timeout, limit)
         causes: list[str] = []
 
         def failure(kind: type[StorageError]) -> StorageError:
@@ -319,7 +308,7 @@ class Connector:
                 continue
             for family, address in found:
                 try:
-                    connection = self._connect(host, family, address)
+                    connection = self._connect(host, family, address, timeout)
                 except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
                     record(host, error)
                 else:
@@ -327,25 +316,25 @@ class Connector:
                     return connection
         raise failure(StorageError)
 
-    def _connect(self, host: Host, family: int, address: Any) -> PostgresConnection:
+    def _connect(self, host: Host, family: int, address: Any, timeout: float) -> PostgresConnection:
         mode = "disable" if host.is_socket else self._settings.parameters["sslmode"]
         try:
-            return self._open(host, family, address, tls=mode not in ("disable", "allow"))
+            return self._open(host, family, address, timeout, tls=mode not in ("disable", "allow"))
         except DatabaseError:
             if mode != "allow":
                 raise
-        return self._open(host, family, address, tls=True)
+        return self._open(host, family, address, timeout, tls=True)
 
-    def _open(self, host: Host, family: int, address: Any, *, tls: bool) -> PostgresConnection:
+    def _open(self, host: Host, family: int, address: Any, timeout: float, *, tls: bool) -> PostgresConnection:
         parameters = self._settings.parameters
         context = tls_context(parameters) if tls else None
-        deadline = time.monotonic() + self._connect_timeout
+        deadline = time.monotonic() + timeout
 
         def next_step() -> socket.socket:
             connected.settimeout(max(deadline - time.monotonic(), 0.001))
             return connected
 
-        connected = open_socket(family, address, parameters, self._connect_timeout)
+        connected = open_socket(family, address, parameters, timeout)
         connection = None
         try:
             if context is not None:
@@ -357,7 +346,7 @@ class Connector:
             )
             connection.is_direct = pid == connection.pid
             if is_standby or (read_only and self._must_write):
-                raise StorageError(STANDBY if is_standby else "the server is read-only")
+                raise StorageError(IS_STANDBY if is_standby else "the server is read-only")
             connected.settimeout(self._timeout)
         except BaseException:
             (connection or connected).close()

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from threading import Lock
+from typing import Final
+from weakref import WeakSet
 
 from pg8000.dbapi import Connection  # type: ignore[import-untyped]
 
 from orbit_net._cluster.postgres.connection import Connector, PostgresConnection
+from orbit_net._cluster.postgres.keepalive import with_keepalive
 from orbit_net._cluster.postgres.settings import PostgresSettings
+from orbit_net.errors import StorageError
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+_PROBE_TIMEOUT: Final = 5.0
+"""Seconds for each host in the search for a new primary: the state store's default for two hosts."""
 
 
 class DbApiConnection(PostgresConnection, Connection):  # type: ignore[misc]
@@ -20,6 +25,33 @@ class DbApiConnection(PostgresConnection, Connection):  # type: ignore[misc]
     handle_COMMAND_COMPLETE = Connection.handle_COMMAND_COMPLETE  # noqa: N815 - it sets a cursor's rowcount
 
 
-def connector(text: str, timeout: float) -> Callable[[], PostgresConnection]:
-    """Return a function that connects to the primary. Raises :class:`ConfigurationError` for an invalid string."""
-    return Connector(PostgresSettings.load(text, os.environ), timeout, DbApiConnection).connect
+class DbApiConnector:
+    """Connects to the primary of a connection string. Raises :class:`ConfigurationError` for an invalid string."""
+
+    def __init__(self, text: str, timeout: float) -> None:
+        settings = with_keepalive(PostgresSettings.load(text, os.environ))
+        self.has_several_hosts = len(settings.hosts) > 1
+        self._connector = Connector(settings, timeout, DbApiConnection)
+        self._opened: WeakSet[PostgresConnection] = WeakSet()
+        self._lock = Lock()
+
+    def connect(self) -> PostgresConnection:
+        """Return a new connection. Raises :class:`StorageError`."""
+        connection = self._connector.connect()
+        with self._lock:
+            self._opened.add(connection)
+        return connection
+
+    def follow_failover(self) -> None:
+        """Look for the primary, and interrupt the connections to other hosts. Blocks, and never raises.
+
+        A host that drops packets closes nothing, so each of its connections would wait for its whole timeout. The
+        current host is tried first: one that is merely slow is not left.
+        """
+        with suppress(StorageError):
+            probe = self._connector.connect(_PROBE_TIMEOUT)
+            probe.close()
+            with self._lock:
+                former = [connection for connection in self._opened if connection.host != probe.host]
+            for connection in former:
+                connection.interrupt()

@@ -1,9 +1,6 @@
 """The state store in PostgreSQL. Needs the extra ``postgres``.
 
 The table ``orbit_actors`` has the records of all namespaces, and ``orbit_format`` has one row with the format.
-
-Behind a connection pooler, each transaction may run on a different connection. So when a pooler is used, the store
-keeps no setting, prepared statement or lock beyond the end of a transaction.
 """
 
 from __future__ import annotations
@@ -14,8 +11,11 @@ import time
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._cluster.postgres.backends import LOCK_CLASS, Backends
-from orbit_net._cluster.postgres.connection import STANDBY, Connector, describe, sqlstate
+from orbit_net._cluster.postgres import row_security, standby
+from orbit_net._cluster.postgres.backends import Backends
+from orbit_net._cluster.postgres.connection import Connector
+from orbit_net._cluster.postgres.errors import LOCK_NOT_AVAILABLE, OF_THE_SERVER, describe, sqlstate
+from orbit_net._cluster.postgres.transaction import SETTINGS
 from orbit_net._cluster.state.backend import FORMAT, Locked, Rejected, Unconfirmed, Unusable, check_format
 from orbit_net._cluster.state.postgres_replication import HORIZON, ORIGIN, Horizons
 from orbit_net._cluster.state.sql import NotConfirmed, SqlBackend
@@ -43,23 +43,6 @@ _SCHEMA: Final = f"""
     ) WITH (fillfactor = 70);
     CREATE INDEX orbit_actors_due ON orbit_actors (namespace, due, actor) WHERE due IS NOT NULL;
     CREATE TABLE orbit_format AS SELECT {FORMAT} AS version;
-"""
-SETTINGS: Final = f"""
-    SELECT pg_is_in_recovery(), concat(
-        set_config('statement_timeout', $1, true),
-        set_config('idle_in_transaction_session_timeout', $2, true),
-        set_config('lock_timeout', $3, true),
-        set_config('synchronous_commit',
-            CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true),
-        set_config('client_min_messages', 'warning', true),
-        set_config('enable_seqscan', 'off', true),
-        set_config('enable_bitmapscan', 'off', true),
-        set_config('jit', 'off', true),
-        pg_advisory_xact_lock_shared({LOCK_CLASS}, $4))
-"""
-"""Of each transaction. The timeouts release the locks of a paused node. Outdated statistics must not cause a scan.
-
-Only a warning shows that a commit was not confirmed by the standby, so warnings must be sent.
 """
 _FROM: Final = "FROM orbit_actors WHERE namespace = $1"
 _SELECT: Final = f"SELECT actor, version, fence, data, due, {ORIGIN} {_FROM}"
@@ -89,9 +72,9 @@ _BEFORE_PUT: Final = f"SELECT {HORIZON} WHERE set_config('lock_timeout', '50', t
 """An uncommitted INSERT of the same key cannot be detected or skipped. It may hold up a batch for this many ms."""
 _TOUCH: Final = f"SELECT {HORIZON} FROM (SELECT {_FROM} ORDER BY actor LIMIT 1 FOR KEY SHARE SKIP LOCKED) AS locked"
 """COMMIT waits for the standby only after a write to the WAL. A row lock is one that changes nothing."""
-_LOCK_NOT_AVAILABLE: Final = "55P03"
-_OF_THE_SERVER: Final = ("08", "25", "40003", "53", "57", "58")
-"""SQLSTATEs that no row causes: the connection, read-only mode, an unknown outcome, resources, the operator, I/O."""
+_IS_SECURED: Final = "SELECT row_security_active('orbit_actors')"
+"""It is much cheaper than the check that it guards, which reads the policies."""
+_HIDDEN: Final = row_security.hidden_among("orbit_actors", "orbit_format")
 _CANCEL_AT: Final = 0.9
 """The share of a request's remaining time after which its COMMIT is cancelled, so that the error has the cause."""
 _SNAPSHOT_PAUSE: Final = 60_000
@@ -152,9 +135,9 @@ class _Session:
         if not code:
             raise kind(f"the connection to {self._name} failed: {cause}")
         is_unclear = cancel_after is not None and code.startswith("XX")  # an internal error may follow the commit
-        if code == _LOCK_NOT_AVAILABLE:
+        if code == LOCK_NOT_AVAILABLE:
             kind, cause = Locked, f"another transaction holds a lock: {cause}"
-        elif (is_write or kind is not Unusable) and not (is_unclear or code.startswith(_OF_THE_SERVER)):
+        elif (is_write or kind is not Unusable) and not (is_unclear or code.startswith(OF_THE_SERVER)):
             kind = Rejected
         if kind in (Locked, Rejected):
             try:
@@ -168,9 +151,8 @@ class _Session:
         notices = self._connection.notices
         notices.clear()
         rows = self._run(*statements, cancel_after=(deadline - time.monotonic()) * _CANCEL_AT, is_write=True)
-        # If the wait is cancelled, the server reports success, with a warning. Its routine's name is not translated.
-        if notices and any(notice.get(b"R") == b"SyncRepWaitForLSN" for notice in notices):
-            raise NotConfirmed(f"{self._name}: the wait for the synchronous standby timed out or was cancelled")
+        if standby.was_cancelled(notices):
+            raise NotConfirmed(f"{self._name}: {standby.NOT_CONFIRMED}")
         return rows
 
     def _opening(self, mode: str, pause: int = 0) -> tuple[Statement, Statement]:
@@ -182,12 +164,22 @@ class _Session:
         """Start a transaction with these statements."""
         (is_standby, _), *rows = self._run(*self._opening(mode, pause), *statements)
         if is_standby:  # a pooler can switch servers under an open connection
-            raise StorageError(f"{self._name}: {STANDBY}")
+            raise StorageError(f"{self._name}: {standby.IS_STANDBY}")
         return rows
 
     def _query(self, sql: str, *values: object) -> list[Any]:
         statement = (sql, self._namespace, *values)
-        return self._run(statement) if self._is_frozen else self._begin(statement, ("COMMIT",))
+        if self._is_frozen:
+            *rows, (is_secured,) = self._run(statement, (_IS_SECURED,))
+        else:
+            *rows, (is_secured,) = self._begin(statement, (_IS_SECURED,), ("COMMIT",))
+        if is_secured:
+            self._check_policies()
+        return rows
+
+    def _check_policies(self) -> None:
+        for _, table, role in self._run((_HIDDEN,)):
+            raise Unusable(f"{self._name}: {row_security.remedy(table, role)}")
 
     def turned_off(self) -> list[str]:
         """Return the names of the durability settings that are off."""
@@ -208,6 +200,7 @@ class _Session:
             if "orbit_actors" in found:
                 raise Unusable(f"{self._name} has the table orbit_actors, but not orbit_format; restore both")
             self._run(*((sql,) for sql in _SCHEMA.split(";") if sql.strip()))
+        self._check_policies()
         check_format(self._name, self._run(("SELECT max(version) FROM orbit_format",))[0][0])
         self._run_commit(("COMMIT",), deadline=deadline)
 

@@ -23,11 +23,13 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from orbit_net._cluster.postgres.standby import HAS_STANDBY
+
 _RUN: Final = "extract(epoch FROM pg_postmaster_start_time())"
 HORIZON: Final = f"concat_ws(' ', {_RUN}, txid_current(), txid_current_snapshot())"
 """SQL for the transactions that the current one confirms, if it writes to the WAL and its commit is confirmed."""
 ORIGIN: Final = f"""
-    CASE WHEN current_setting('synchronous_standby_names') <> ''
+    CASE WHEN {HAS_STANDBY}
     THEN concat_ws(' ', {_RUN}, txid_snapshot_xmax(txid_current_snapshot()), xmin) END
 """
 """SQL for the transaction that wrote a row. Null without synchronous replication, where a visible row is durable."""

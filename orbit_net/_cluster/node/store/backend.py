@@ -15,8 +15,8 @@ from orbit_net._cluster.node.configuration.sections import MEMORY
 from orbit_net._cluster.node.directories import etcd_arguments
 from orbit_net._cluster.node.store.guard import StoreGuard
 from orbit_net._cluster.node.store.record import has_recorded_identity
+from orbit_net._cluster.postgres.keepalive import with_keepalive
 from orbit_net._cluster.postgres.settings import PostgresSettings
-from orbit_net._cluster.silence import libpq_keepalive
 from orbit_net._cluster.state.batching import BatchedStore
 from orbit_net._cluster.state.etcd import EtcdBackend, StateKeys
 from orbit_net._cluster.state.memory import MemoryStore
@@ -112,7 +112,7 @@ def _new_backend(
         database = PostgresSettings.load(settings.postgres, os.environ, settings.password)
     except ConfigurationError as error:
         raise ConfigurationError(f"the settings of state.postgres are invalid: {error}") from None
-    database = replace(database, parameters={**libpq_keepalive(config.transport), **database.parameters})
+    database = with_keepalive(database, config.transport)
     return postgres_backend(database, config.node.namespace, connections=settings.connections, timeout=settings.timeout)
 
 

@@ -10,17 +10,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import anyio
 
-from orbit_net._base.aio.thread_pool import ThreadPool
+from orbit_net._base.aio.thread_pool import Job, ThreadPool
 from orbit_net._base.aio.threads import run_cleanup
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.postgres.errors import CONSTRAINT, constraint_of, sqlstate
 from orbit_net._cluster.transactions.core.messages import StateKind, TransactionState, TransactionVote, VoteKind
 from orbit_net._cluster.transactions.core.read import is_read
 from orbit_net._cluster.transactions.core.refusals import as_refusal
-from orbit_net._cluster.transactions.postgres import steps
-from orbit_net._cluster.transactions.postgres.connections import Connections, Outage
-from orbit_net._cluster.transactions.postgres.drivers import CONSTRAINT, Misuse, constraint_of, sqlstate
-from orbit_net._cluster.transactions.postgres.format import actor_lock, prepared_name
+from orbit_net._cluster.transactions.postgres import decisions
+from orbit_net._cluster.transactions.postgres.actor_waits import ActorWaits
+from orbit_net._cluster.transactions.postgres.connections import Connections
+from orbit_net._cluster.transactions.postgres.format import actor_lock, common_prefix, prepared_name
+from orbit_net._cluster.transactions.postgres.guard import Misuse
+from orbit_net._cluster.transactions.postgres.preparation import CONFLICTS, Preparation, conflict
+from orbit_net._cluster.transactions.postgres.session import Outage
 from orbit_net._cluster.transactions.transaction_id import TransactionId, reference_of
 from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed, TransactionRefused
 
@@ -28,8 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
-    from orbit_net._cluster.transactions.postgres.connections import Connection
     from orbit_net._cluster.transactions.postgres.participant import Settings
+    from orbit_net._cluster.transactions.postgres.session import Connection
     from orbit_net.model import AddressableReference, NodeId
 
 Result = TypeVar("Result")
@@ -42,12 +46,6 @@ _YOUNG: Final = 1.0
 """Seconds for which a scan leaves a prepared transaction to the process that has prepared it."""
 _CLOSE_TIMEOUT: Final = 1.0
 """Seconds for which closing waits for the threads: enough for a statement, but not for a hung ``apply``."""
-_RETRYABLE: Final = {
-    "40001": "a serialization failure",
-    "40P01": "a deadlock",
-    "55P03": "a lock timeout",
-    "53200": "the database is out of memory or at max_prepared_transactions",
-}
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -71,6 +69,10 @@ class Database:
         # A prepare may wait for a lock that only a decision releases, so the two share no thread and no connection.
         self._preparing = ThreadPool("orbit_net apply", settings.connections)
         self._deciding = ThreadPool("orbit_net decisions", _DECIDING)
+        self._waits = ActorWaits(settings.connections, settings.lock_timeout)
+        self._attempts = 0
+        self._probing = ThreadPool("orbit_net failover", 1)
+        self._probe: Job[None] | None = None
         self._votes: dict[str, _Vote] = {}
         self._listed: list[str] | None = None
         self._ended_in_scan: set[str] | None = None
@@ -97,6 +99,7 @@ class Database:
 
         self._preparing.close()
         self._deciding.close()
+        self._probing.close()
         await run_cleanup(close)
 
     # --- requests --------------------------------------------------------------------------------
@@ -113,28 +116,39 @@ class Database:
             return TransactionVote.no(f"the transaction has no operation for {actor}")
         if any(map(is_read, operations)):
             return TransactionVote.no(f"{actor} has no state to read: return the value from apply() instead")
-        preparation = steps.Preparation(prepared_name(identity, actor), actor_lock(actor), operations, timeout)
+        preparation = Preparation(prepared_name(identity, actor), actor_lock(actor), operations, timeout)
         known = self._votes.get(preparation.name)
         if known is not None:
             preparation.is_known, preparation.known_result = True, known.result
+        if not self._waits.queues:  # otherwise those are next to wait in the database
+            preparation.wait = self._settings.lock_timeout
         try:
-            vote = await self._run_preparation(preparation, actor)
+            vote = await self._attempt(preparation, actor)
+            if vote is None:
+                vote = await self._waits.retry(preparation, partial(self._attempt, preparation, actor))
         except Exception as error:
-            rejection = self._vote_after(error, preparation, actor)
-            if rejection is None:
+            vote = self._vote_after(error, preparation, actor)
+            if vote is None:
                 raise
-            vote = rejection
-        if vote.kind is VoteKind.YES:
+        finally:
+            preparation.withdraw()
+        if vote.kind is not VoteKind.YES:
+            self._waits.wake(preparation.lock)
+        else:
             self._votes[preparation.name] = _Vote(identity, actor, vote.state)
         if known is None and observed.transactions is not None:
             self._emit("vote", _Vote(identity, actor), vote.kind.name.lower())
         return vote
 
-    async def _run_preparation(self, preparation: steps.Preparation, actor: AddressableReference) -> TransactionVote:
+    async def _attempt(self, preparation: Preparation, actor: AddressableReference) -> TransactionVote | None:
+        """Run a Prepare in a thread. Return None if its actor is in use."""
         if self._preparing.is_closed:
             raise Outage("the node has closed")
-        step = partial(preparation.run, self._settings)
+        if self._settings.connections == 1 and not self._is_alone(preparation):
+            preparation.wait = 0
+        step = partial(preparation.run, self._settings, self._waits.waiters)
         job = self._preparing.submit(partial(self._connections.run, step, is_for_apply=True))
+        self._attempts += 1
         try:
             while True:
                 with anyio.move_on_after(min(_SLOW, self._settings.lock_timeout / 2)):
@@ -150,17 +164,22 @@ class Database:
                     )
         finally:
             job.is_abandoned = True
-            preparation.withdraw()
+            self._attempts -= 1
 
-    async def _own_blocker(self, preparation: steps.Preparation) -> AddressableReference | None:
+    def _is_alone(self, preparation: Preparation) -> bool:
+        """Return whether no other transaction is known to need a thread."""
+        own = common_prefix(preparation.name)
+        return not self._attempts and all(name.startswith(own) for name in self._votes)
+
+    async def _own_blocker(self, preparation: Preparation) -> AddressableReference | None:
         """Return the other actor of the same transaction that a Prepare waits for, if any."""
         with suppress(InvocationFailed), anyio.move_on_after(_SLOW):
-            name = await self._run(partial(steps.own_blocker, name=preparation.name, lock=preparation.lock))
+            name = await self._run(partial(decisions.own_blocker, name=preparation.name, lock=preparation.lock))
             return None if name is None else TransactionId.from_name(name)[1]
         return None
 
     def _vote_after(
-        self, error: Exception, preparation: steps.Preparation, actor: AddressableReference
+        self, error: Exception, preparation: Preparation, actor: AddressableReference
     ) -> TransactionVote | None:
         """Return the vote for a failed preparation, or None if the error is an unexpected one."""
         if isinstance(error, Outage):
@@ -175,8 +194,8 @@ class Database:
             _log.log(level, "participant %s votes no: %s", actor, error)
             return TransactionVote.no(str(error))
         code = sqlstate(error)
-        if code in _RETRYABLE:
-            return TransactionVote.no(f"{_RETRYABLE[code]} (SQLSTATE {code})", retryable=True)
+        if code in CONFLICTS:
+            return conflict(code)
         if code.startswith(CONSTRAINT):
             cause = f"{constraint_of(error)}, SQLSTATE {code}".removeprefix(", ")
             return TransactionVote.no(f"a constraint forbids the change ({cause})")
@@ -185,7 +204,14 @@ class Database:
     async def finish(self, identity: TransactionId, actor: AddressableReference, *, commit: bool) -> None:
         """Commit or roll back an actor's part. Raises :class:`TransactionRefused` if it has the other outcome."""
         name = prepared_name(identity, actor)
-        has_committed = await self._run(partial(steps.finish, name=name, commit=commit))
+        try:
+            has_committed = await self._run(partial(decisions.finish, name=name, commit=commit))
+        except decisions.ForeignRole as error:
+            level = self._logged.level("role", anyio.current_time(), logging.ERROR)
+            _log.log(level, "participant %s cannot finish %s: %s", actor, identity, error.remedy)
+            raise
+        if self._waits.queues:
+            self._waits.wake(actor_lock(actor))
         self._end(name, "commit" if commit else "abort", "done" if has_committed == commit else "refused")
         if has_committed != commit:
             found = "has committed" if has_committed else "is neither prepared nor committed"
@@ -194,9 +220,9 @@ class Database:
     async def state(self, identity: TransactionId, actor: AddressableReference | None) -> TransactionState | None:
         """Return PREPARED, COMMITTED or None for one actor. Without one, any committed actor counts first."""
         if actor is None:
-            step = partial(steps.state_of_any, name=prepared_name(identity, reference_of(self.types[0], "")))
+            step = partial(decisions.state_of_any, name=prepared_name(identity, reference_of(self.types[0], "")))
         else:
-            step = partial(steps.state, name=prepared_name(identity, actor))
+            step = partial(decisions.state, name=prepared_name(identity, actor))
         kind = await self._run(step)
         return None if kind is None else TransactionState(kind)
 
@@ -234,7 +260,7 @@ class Database:
         earlier = list(self._votes)
         ended = self._ended_in_scan = set()
         try:
-            ages = await self._run(steps.list_prepared)
+            ages = await self._run(decisions.list_prepared)
         finally:
             self._ended_in_scan = None
         is_first, self._listed = self._listed is None, []
@@ -247,9 +273,15 @@ class Database:
                 self._emit("recover", vote, "")
         for name in earlier:
             if name not in ages and name in self._votes:  # an operator or another process has finished it
-                found = await self._run(partial(steps.state, name=name))
+                found = await self._run(partial(decisions.state, name=name))
                 if found is not StateKind.PREPARED:
                     self._end(name, "abort" if found is None else "commit", "done")
+
+    def on_silence(self) -> None:
+        """Start a search for a new primary, if the connection string has several hosts. Does not wait."""
+        is_searching = self._probe is not None and not self._probe.is_done
+        if self._settings.follow_failover is not None and not is_searching and not self._probing.is_closed:
+            self._probe = self._probing.submit(self._settings.follow_failover)  # all other threads may be stuck
 
     def _vote_in(self, name: str) -> _Vote | None:
         """Return the vote that a name stands for, unless it is of another program or another actor type."""

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from datetime import timedelta
 
+    from orbit_net._cluster.postgres.dbapi import DbApiConnector
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
 
 SOCKET_TIMEOUT: Final = 30.0
@@ -25,13 +26,17 @@ _MAX_LOCK_TIMEOUT: Final = 2_000_000.0
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Settings:
-    """The checked arguments of a :class:`PostgresParticipant`. ``has_socket`` is true for a connection string."""
+    """The checked arguments of a :class:`PostgresParticipant`.
+
+    For a connection string, ``has_socket`` is true. If that has several hosts, there is also ``follow_failover``.
+    """
 
     connect: Callable[[], Any]
     apply: Callable[[Any, TransactionOperation], object]
     connections: int
     lock_timeout: float
-    has_socket: bool
+    has_socket: bool = False
+    follow_failover: Callable[[], None] | None = None
 
 
 @set_module("orbit_net.transactions")
@@ -69,7 +74,13 @@ class PostgresParticipant:
         connections: int = 10,
         lock_timeout: float | timedelta = 2.0,
     ) -> None:
-        opener = _connector(connect) if isinstance(connect, str) else connect
+        follow_failover = None
+        if isinstance(connect, str):
+            connector = _connector(connect)
+            opener: Callable[[], Any] = connector.connect
+            follow_failover = connector.follow_failover if connector.has_several_hosts else None
+        else:
+            opener = connect
         if not callable(opener):
             raise invalid_argument("connect", connect, "a connection string, or a function that connects", secret=True)
         if not callable(apply):
@@ -78,7 +89,7 @@ class PostgresParticipant:
         plain("apply", apply)
         whole("connections", connections, 1)
         seconds = min(duration("lock_timeout", lock_timeout), _MAX_LOCK_TIMEOUT)
-        self._settings = Settings(opener, apply, connections, seconds, has_socket=isinstance(connect, str))
+        self._settings = Settings(opener, apply, connections, seconds, isinstance(connect, str), follow_failover)
 
     def __repr__(self) -> str:
         return f"<PostgresParticipant with {self._settings.connections} connections>"
@@ -89,14 +100,14 @@ def settings_of(participant: PostgresParticipant) -> Settings:
     return participant._settings  # noqa: SLF001 - of this module
 
 
-def _connector(text: str) -> Callable[[], Any]:
+def _connector(text: str) -> DbApiConnector:
     if not text.strip():  # an unset variable must not select libpq's default database
         raise invalid_argument("connect", text, "a PostgreSQL connection string, such as postgresql://app@db/bank")
     try:
-        from orbit_net._cluster.postgres.dbapi import connector  # noqa: PLC0415 - an extra
+        from orbit_net._cluster.postgres.dbapi import DbApiConnector  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(f"a connection string needs {error.name}: {install_command('postgres')}") from None
     try:
-        return connector(text, SOCKET_TIMEOUT)
+        return DbApiConnector(text, SOCKET_TIMEOUT)
     except ConfigurationError as error:
         raise ConfigurationError(f"the connection string of a PostgresParticipant is invalid: {error}") from None

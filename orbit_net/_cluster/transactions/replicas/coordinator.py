@@ -15,15 +15,16 @@ from orbit_net._base.aio.alarm import Alarm
 from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.tasks import start_shared
+from orbit_net._base.observe.coordinators import CoordinatorStatus, SlotFenced
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.state.backend import Unusable
 from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
 from orbit_net._cluster.transactions.core.coordinator import LOST, LogUnreachable
 from orbit_net._cluster.transactions.core.messages import Prepare, StateKind
 from orbit_net._cluster.transactions.core.records import Decided, Failed
 from orbit_net._cluster.transactions.replicas.core import ReplicaCore
-from orbit_net._cluster.transactions.replicas.rounds import SILENCE, Rewound, Round, Sweep
+from orbit_net._cluster.transactions.replicas.rounds import SILENCE, NotWritten, Rewound, Round, Sweep
 from orbit_net._cluster.transactions.transaction_id import TransactionId, family_of
+from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import StorageError, TransactionInDoubt
 
 if TYPE_CHECKING:
@@ -86,6 +87,7 @@ class CoordinatorReplica(TransactionCoordinator):
         self._connected_at = inf
         """Since when no round has failed."""
         self._is_in_outage = False
+        self._outage_ended_at = -inf
 
     # --- lifecycle -------------------------------------------------------------------------------
 
@@ -121,6 +123,9 @@ class CoordinatorReplica(TransactionCoordinator):
     def serving(self) -> bool:
         """Whether the coordinator can commit transactions: it is open, and its shared log is reachable."""
         return self._driver.serving and not self._is_in_outage
+
+    def _status(self) -> CoordinatorStatus:
+        return super()._status()._replace(is_log_unreachable=not self.serving)
 
     # --- queries ---------------------------------------------------------------------------------
 
@@ -222,7 +227,7 @@ class CoordinatorReplica(TransactionCoordinator):
             await self._round()
         self._connected_at = min(self._connected_at, current_backend().clock())
         if self._is_in_outage:
-            self._is_in_outage = False
+            self._is_in_outage, self._outage_ended_at = False, self._connected_at
             _log.info("%s has reached its shared log again", self.node_id)
 
     def _new_round(self) -> Round:
@@ -244,13 +249,16 @@ class CoordinatorReplica(TransactionCoordinator):
         work.asked = [*former, *(query.identity for query in queries)]
         if self._is_sweep_due:
             self._is_sweep_due = False
-            fences = current_backend().clock() >= self._connected_at + SILENCE
+            now = current_backend().clock()
+            fences = not self._is_in_outage and now >= self._outage_ended_at + SILENCE
             work.sweep = Sweep(core.adopted(), self._refusals, fences)
+            work.sweep.is_recent = now < self._connected_at + SILENCE
         began = current_backend().clock()
         try:
             result = await self._shared_log.run(work)
-        except StorageError:
-            self._unsure.update(transaction.id for transaction in own)
+        except StorageError as error:
+            if not isinstance(error, NotWritten):  # they would keep their locks for as long as a cutover lasts
+                self._unsure.update(transaction.id for transaction in own)
             self._is_sweep_due = True
             raise
         if result is None:
@@ -286,6 +294,8 @@ class CoordinatorReplica(TransactionCoordinator):
         core.has_peers = result.replicas > 1
         for log_id in result.fenced:
             _log.info("%s takes over from its silent replica in slot %d", self.node_id, log_id - family_of(log_id))
+            if observed.transactions is not None:
+                observed.transactions.count(SlotFenced, (str(self.node_id),), 0.0)
         if result.refused is not None:
             core.set_refused(result.refused, core.ends, now)  # the round has read them before it wrote its ends
         self._refusals = result.refusals

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 from contextlib import suppress
 from functools import partial
@@ -13,14 +14,17 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.aio.thread_pool import ThreadPool
 from orbit_net._base.aio.threads import run_cleanup
 from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.postgres import row_security, standby
 from orbit_net._cluster.postgres.backends import Backends
-from orbit_net._cluster.postgres.connection import STANDBY, Connector, describe, sqlstate
+from orbit_net._cluster.postgres.connection import Connector
+from orbit_net._cluster.postgres.errors import NOT_PERMITTED, READ_ONLY, describe, sqlstate
+from orbit_net._cluster.postgres.keepalive import with_keepalive
 from orbit_net._cluster.postgres.settings import PostgresSettings
-from orbit_net._cluster.state.postgres import SETTINGS
+from orbit_net._cluster.postgres.transaction import SETTINGS
 from orbit_net._cluster.transactions.core.coordinator import LOST
 from orbit_net._cluster.transactions.core.records import Decided, Failed
 from orbit_net._cluster.transactions.replicas import schema
-from orbit_net._cluster.transactions.replicas.rounds import Result, Rewound, Slot, has_lost_writes, state_of
+from orbit_net._cluster.transactions.replicas.rounds import NotWritten, Result, Rewound, Slot, has_lost_writes, state_of
 from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.transaction_id import family_of, is_shared
 from orbit_net._cluster.unusable import Unusable
@@ -36,12 +40,12 @@ _TIMEOUT: Final = 5.0
 """Seconds for a connection attempt or a round."""
 _CLOSE_TIMEOUT: Final = 2.0
 """Seconds for which closing waits for the last round. Without it, the other replicas fence the slot."""
-_FORBIDDEN: Final = "42501"
-"""The SQLSTATE for a missing privilege."""
 _PRIVILEGES: Final = (
     "The first replica needs CREATE on the schema, and each needs SELECT, INSERT, UPDATE and DELETE on "
     "orbit_coordinators, orbit_slots and orbit_decisions"
 )
+
+_log = logging.getLogger("orbit_net.transactions")
 
 
 class PostgresLog:
@@ -49,13 +53,14 @@ class PostgresLog:
 
     def __init__(self, url: str, node: NodeId) -> None:
         try:
-            settings = PostgresSettings.load(url, os.environ)
+            settings = with_keepalive(PostgresSettings.load(url, os.environ))
         except ConfigurationError as error:
             raise ConfigurationError(f"shared_log is invalid: {error}") from None
         self._name = str(settings)
         self._node = str(node)
         self._backends = Backends(self._name, Connector(settings, _TIMEOUT), _TIMEOUT)
         self._connection: PostgresConnection | None = None
+        self._has_claimed = self._is_copy = False
         self._thread = ThreadPool("orbit_net shared log", 1)
 
     async def connect(self) -> None:
@@ -91,6 +96,14 @@ class PostgresLog:
     def _connect(self) -> None:
         if self._connection is None:
             self._connection = self._backends.connect()
+            if self._has_claimed:
+                self._report_copy()
+
+    def _report_copy(self) -> None:
+        """Log that the database has been replaced. The next round shows whether the copy has the last write."""
+        was_copy, self._is_copy = self._is_copy, bool(self._transact((schema.IS_COPY, self._node)))
+        if self._is_copy and not was_copy:
+            _log.error("no further replica can start: %s", self._copied())
 
     def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
@@ -105,6 +118,7 @@ class PostgresLog:
             raise Unusable(f"the shared log in {self._name} has {mark!r}, which needs a newer release of orbit_net")
         node = self._node
         new_family = family_of(1 << 62 | randbits(62))
+        self._transact((schema.HIDDEN,))  # otherwise the error of a write would name no remedy
         (_, _, is_copy, is_rewound), *claimed = self._transact(
             (schema.REGISTER, node, new_family),
             (schema.LOCK_COORDINATOR, node),
@@ -114,13 +128,10 @@ class PostgresLog:
         if is_rewound:
             raise self._rewound()
         if is_copy:
-            raise Rewound(
-                f"the shared log of {node} in {self._name} is a copy, as after a restored dump or pg_upgrade. If no "
-                f"replica has run since the copy was made, accept it with: UPDATE orbit_coordinators SET origin = "
-                f"{schema.ORIGIN} WHERE node = {self._literal}. Otherwise it {self._remedy}"
-            )
+            raise self._copied()
         if not claimed:
             raise StorageError(f"the shared log of {node} in {self._name} has no free slot")
+        self._has_claimed = True
         return Slot(*claimed[0][1:])
 
     @property
@@ -130,8 +141,16 @@ class PostgresLog:
     @property
     def _remedy(self) -> str:
         return (
-            "could report a commit as aborted. Stop all replicas, and start a new log with: DELETE FROM "
-            f"orbit_coordinators WHERE node = {self._literal}. Then resolve what is in doubt on the participants"
+            "could report a commit as aborted. Stop all replicas, and save the unfinished commits and start a new log "
+            f"with: {schema.NEW_LOG.format(node=self._literal)}. Then resolve what is in doubt on the participants: "
+            "commit the transactions in orbit_saved_commits"
+        )
+
+    def _copied(self) -> Rewound:
+        return Rewound(
+            f"the shared log of {self._node} in {self._name} is a copy, as after a restored dump or pg_upgrade. If no "
+            "replica has used the original since the copy was made, accept it with: UPDATE orbit_coordinators SET "
+            f"origin = {schema.ORIGIN} WHERE node = {self._literal}. Otherwise it {self._remedy}"
         )
 
     def _rewound(self) -> Rewound:
@@ -149,7 +168,8 @@ class PostgresLog:
                 _take_row(work, result, kind, row)
         if is_held:
             return result
-        [(floor, beat, is_held)] = self._transact((schema.OWN_SLOT, work.slot.log_id)) or [(None, 0, False)]
+        own = self._transact((schema.OWN_SLOT, work.slot.log_id), (schema.HIDDEN,))
+        [(floor, beat, is_held)] = own or [(None, 0, False)]
         if has_lost_writes(work, floor, beat, is_held=is_held):
             self._transact(*((sql, family_of(work.slot.log_id)) for sql in schema.MARK_REWOUND))
             raise self._rewound()
@@ -168,12 +188,19 @@ class PostgresLog:
             )
         except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
             kind, cause = describe(error)
-            if sqlstate(error) == _FORBIDDEN:
+            if sqlstate(error) == NOT_PERMITTED:
                 cause += f". {_PRIVILEGES}"
+            elif sqlstate(error) == READ_ONLY:
+                kind = NotWritten
         else:
-            if not is_standby and not any(each.get(b"R") == b"SyncRepWaitForLSN" for each in connection.notices):
+            if is_standby:
+                cause = standby.IS_STANDBY
+            elif standby.was_cancelled(connection.notices):
+                cause = standby.NOT_CONFIRMED
+            elif hidden := [row[1:] for row in rows if row[0] == "hidden"]:
+                kind, cause = Unusable, row_security.remedy(*hidden[0])
+            else:
                 return rows
-            cause = STANDBY if is_standby else "the wait for the synchronous standby was cancelled"
         self._disconnect()
         raise kind(f"a request to the shared log in {self._name} failed: {cause}")
 
@@ -196,6 +223,8 @@ def _statements(work: Round) -> list[Statement]:
         statements.append((schema.COUNT, family))
         statements.append((schema.ORPHANS, family, slot.log_id, adopted))
         statements.append((schema.REFUSED, family, sweep.refusals))
+    if asked or sweep is not None:  # a hidden record would look like an abort
+        statements.append((schema.HIDDEN,))
     decided = [(one.transaction_id.number, one.transaction_id.id, encode_record(one).decode()) for one in work.decided]
     statements.append((schema.WRITE, *slot, work.beat, work.confirmed, work.floor, json.dumps(decided)))
     if work.ended:
@@ -203,7 +232,8 @@ def _statements(work: Round) -> list[Statement]:
     if sweep is not None or work.is_last:
         statements.append((schema.PRUNE, slot.log_id))
     if sweep is not None and sweep.fences:
-        statements.append((schema.FENCE, *slot, work.beat, family))
+        fence = schema.FENCE_LONG_SILENT if sweep.is_recent else schema.FENCE
+        statements.append((fence, *slot, work.beat, family))
     if work.is_last:
         statements.append((schema.RELEASE, *slot, work.beat))
     return statements

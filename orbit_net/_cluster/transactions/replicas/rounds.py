@@ -42,10 +42,17 @@ if TYPE_CHECKING:
 
 SILENCE: Final = 5.0
 """Seconds without a round after which a slot is fenced: five sweeps, so that a busy replica keeps its slot."""
+LONG_SILENCE: Final = 8.0
+"""The same for a replica that has only just connected, and so may have missed a short outage of the log. Replicas
+that never stay for :data:`SILENCE` must fence too, and in time for locks to be released within 15 s."""
 
 
 class Rewound(StorageError):
     """The shared log may lack commits that it has confirmed, so it cannot prove an abort."""
+
+
+class NotWritten(StorageError):
+    """The database is read-only, so a round has certainly had no effect."""
 
 
 class Slot(NamedTuple):
@@ -67,11 +74,13 @@ class Sweep:
         adopted: The commits of fenced ranges that the replica already has.
         refusals: The digest of the refused commits that it knows.
         fences: Whether silent slots are fenced. After an outage, the other replicas first need time to reconnect.
+        is_recent: Whether the replica has connected so recently that it fences only after :data:`LONG_SILENCE`.
     """
 
     adopted: Sequence[TransactionId]
     refusals: str
     fences: bool
+    is_recent: bool = False
 
 
 @dataclass(slots=True)

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from orbit_net._cluster.postgres.row_security import hidden_among
 from orbit_net._cluster.transactions.core.commits import NUMBER_BITS, RETAINED
-from orbit_net._cluster.transactions.replicas.rounds import SILENCE
+from orbit_net._cluster.transactions.replicas.rounds import LONG_SILENCE, SILENCE
 from orbit_net._cluster.transactions.transaction_id import SHARED_NUMBERS, SLOT_BITS
 
 FORMAT: Final = "orbit_net format 1"
@@ -63,6 +64,14 @@ CREATE: Final = (
     )""",
     "CREATE INDEX IF NOT EXISTS orbit_decisions_unfinished ON orbit_decisions (log_id) WHERE NOT finished",
 )
+HIDDEN: Final = hidden_among("orbit_coordinators", "orbit_slots", "orbit_decisions")
+NEW_LOG: Final = (
+    "BEGIN; CREATE TABLE IF NOT EXISTS orbit_saved_commits (id uuid, record text, refusal text); "
+    "INSERT INTO orbit_saved_commits SELECT id, record, refusal FROM orbit_decisions JOIN orbit_slots USING (log_id) "
+    "JOIN orbit_coordinators AS own ON own.log_id = family WHERE NOT finished AND node = {node}; "
+    "DELETE FROM orbit_coordinators WHERE node = {node}; COMMIT"
+)
+"""For an operator. A log that has lost writes cannot prove an abort, but each of its records still proves a commit."""
 
 
 def _in_family(parameter: str) -> str:
@@ -76,6 +85,7 @@ LOCK_COORDINATOR: Final = f"""
     SELECT 'coordinator', log_id, origin <> {ORIGIN}, is_rewound FROM orbit_coordinators WHERE node = $1
     FOR NO KEY UPDATE
 """
+IS_COPY: Final = f"SELECT 'copy' FROM orbit_coordinators WHERE node = $1 AND origin <> {ORIGIN}"
 _FAMILY: Final = f"(SELECT log_id FROM orbit_coordinators WHERE node = $1 AND origin = {ORIGIN} AND NOT is_rewound)"
 CLAIM: Final = f"""
     WITH reused AS (
@@ -150,14 +160,21 @@ REFUSED: Final = f"""
         SELECT coalesce(json_agg(json_build_array(record, refusal) ORDER BY log_id, number), '[]')::text FROM refused
     ) END FROM (SELECT concat(count(*), '/', sum(hashtext(id::text))) AS digest FROM refused) AS summary
 """
-FENCE: Final = f"""
+
+
+def _fence(silence: float) -> str:
+    """Only a replica that has just written fences others."""
+    return f"""
     UPDATE orbit_slots SET is_held = false, floor = {_NEXT_RANGE}, seen = now() WHERE log_id IN (
-        SELECT log_id FROM orbit_slots WHERE {_in_family("$4")} AND is_held AND {_AGE} > {SILENCE}
+        SELECT log_id FROM orbit_slots WHERE {_in_family("$4")} AND is_held AND {_AGE} > {silence}
         FOR UPDATE SKIP LOCKED
     ) AND EXISTS (SELECT FROM orbit_slots WHERE log_id = $1 AND floor >> {NUMBER_BITS} = $2 AND is_held AND beat = $3)
     RETURNING (SELECT 'fenced'), log_id
 """
-"""Only a replica that has just written fences others."""
+
+
+FENCE: Final = _fence(SILENCE)
+FENCE_LONG_SILENT: Final = _fence(LONG_SILENCE)
 PRUNE: Final = f"""
     WITH cut AS (
         SELECT number AS last FROM orbit_decisions

@@ -59,8 +59,10 @@ class Databases:
         """Return the names of the transactions that these actor types have prepared."""
 
         async def scan(database: Database) -> None:
-            with suppress(InvocationFailed), anyio.move_on_after(_TIMEOUT):  # an outage is already logged
+            with suppress(InvocationFailed), anyio.move_on_after(_TIMEOUT) as limit:  # an outage is already logged
                 await database.scan()
+            if limit.cancelled_caught:
+                database.on_silence()
 
         await gather(scan, [(database,) for database in self._databases.values()])
         return [name for database in self._databases.values() for name in database.prepared]

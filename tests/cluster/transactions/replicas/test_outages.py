@@ -161,6 +161,21 @@ async def test_commit_that_the_synchronous_standby_lacks_is_not_reported(monkeyp
             assert await shop.balances() == (99, 101)
 
 
+@one_loop
+async def test_commit_that_a_read_only_database_rejects_aborts_and_keeps_no_lock(url, database, anyio_backend):
+    async with two_replicas(url) as shop:
+        await shop.stall(has_written=False)
+        log = shop.one.coordinator._shared_log
+        database.run("ALTER DATABASE postgres SET default_transaction_read_only = on")
+        try:
+            log._disconnect()
+            log._connect()
+            error = await shop.wake()
+        finally:
+            database.run("ALTER DATABASE postgres RESET default_transaction_read_only")
+        assert (type(error), error.retryable, await shop.balances()) == (TransactionAborted, True, (100, 100))
+
+
 def remedy(error, verb):
     """Return the statement that an error recommends."""
     [statement] = re.findall(rf"{verb} .*? WHERE node = '[^']*'", str(error))

@@ -8,7 +8,7 @@ from orbit_net._cluster.transactions.core.commits import NUMBER_BITS, RETAINED
 from orbit_net._cluster.transactions.core.coordinator import LOST
 from orbit_net._cluster.transactions.core.records import Decided, Failed
 from orbit_net._cluster.transactions.replicas import rounds
-from orbit_net._cluster.transactions.replicas.rounds import SILENCE, Result, Rewound, Slot
+from orbit_net._cluster.transactions.replicas.rounds import LONG_SILENCE, SILENCE, Result, Rewound, Slot
 from orbit_net._cluster.transactions.transaction_id import SHARED_NUMBERS
 from support.simulation.violation import InvariantViolation
 
@@ -64,7 +64,7 @@ class Tables:
         if work.sweep is not None or work.is_last:
             self._prune(work.slot.log_id)
         if is_held and work.sweep is not None and work.sweep.fences:
-            result.fenced = self._fence(now, SILENCE)
+            result.fenced = self._fence(now, LONG_SILENCE if work.sweep.is_recent else SILENCE)
         if is_held and work.is_last:
             self._free(self.slots[work.slot.log_id], seen=-SILENCE - 1)
         return result if is_held else None
