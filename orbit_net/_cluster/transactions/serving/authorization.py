@@ -88,6 +88,9 @@ async def state_for_participant(
         state = await coordinator.get_transaction_state(identity)
     except LogUnreachable as error:  # the participant keeps its vote, and queries again
         return TransactionState(StateKind.PREPARING, str(error))
+    if state.kind is StateKind.PREPARING and is_shared(identity) and not coordinator.serving:
+        # Another replica may have fenced this one, and know the outcome. The details send the participant there.
+        return TransactionState(StateKind.PREPARING, "this replica cannot reach its shared log")
     if state is NOT_COORDINATED:
         return manual_state(sender, identity) or state
     if state.kind is StateKind.FAILED and identity.log_id:  # without a log, a program's coordinator may mean anything
