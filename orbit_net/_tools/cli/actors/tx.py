@@ -14,7 +14,7 @@ from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_cha
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.etcd.homes import ask_homes
 from orbit_net._tools.cli.etcd.session import any_member
-from orbit_net._tools.cli.failure import CommandError
+from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net.errors import DecodeError, RpcError
 from orbit_net.model import NodeId
@@ -27,6 +27,7 @@ from orbit_net.proto.orbit.node import (
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.transactions import TransactionStatusRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.status import Status
 from orbit_net.transactions import TransactionId
 
 app = typer.Typer(no_args_is_help=True)
@@ -177,7 +178,19 @@ def _ask(target: str, connection: ConnectionOptions, question: Callable[[Operato
             await connect(channel)
             return await question(OperatorServiceStub(channel, **connection.for_calls()))
 
-    return anyio.run(ask)
+    try:
+        return anyio.run(ask)
+    except RpcError as error:
+        if error.status is not Status.UNIMPLEMENTED:
+            raise
+        raise CommandError(
+            f"{target} does not serve the 'tx' commands, which need an OrbitNode ({error.message}). "
+            "On a TransactionNode, use "
+            "service.in_doubt_transactions, service.resolve(), coordinator.unfinished and coordinator.refused_commits. "
+            "In PostgreSQL, the view pg_prepared_xacts lists the votes of a PostgresParticipant, and the table "
+            "orbit_decisions the commits of a shared log",
+            RPC_STATUS + error.status.value,
+        ) from None
 
 
 def _row(one: OpenTransactionReport) -> dict[str, Any]:
