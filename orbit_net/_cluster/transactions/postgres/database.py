@@ -159,7 +159,7 @@ class Database:
                 if blocker is not None and preparation.withdraw():
                     raise Misuse(
                         f"{actor} and {blocker} lock the same row, so one would wait for the other's commit: give "
-                        "both operations the same actor type and key. If one only refers to the row by a foreign key, "
+                        "both operations the same actor key and type. If one only refers to the row by a foreign key, "
                         "lock it with FOR NO KEY UPDATE in the other"
                     )
         finally:

@@ -140,7 +140,7 @@ async def test_attempts_retries_a_serialization_failure_and_a_deadlock(bank, dri
 
 async def test_two_keys_of_one_transaction_on_one_row_fail_before_the_lock_timeout_with_a_remedy(bank):
     async with nodes(bank.url, change_ann, lock_timeout=HANG) as [node]:
-        with pytest.raises(TransactionAborted, match=r"lock the same row.* the same actor type and key") as caught:
+        with pytest.raises(TransactionAborted, match=r"lock the same row.* the same actor key and type") as caught:
             await order(node, {ANN: 1, BOB: 1})
         assert not caught.value.retryable
         assert "Account/ann" in str(caught.value)
