@@ -89,3 +89,4 @@ async def test_replica_that_has_just_started_fences_a_slot_that_has_long_been_si
         database.run(f"UPDATE orbit_slots SET seen = now() - interval '{silence} s'")
         await (await shop.start()).aclose()
         assert database.run(f"SELECT is_held FROM orbit_slots WHERE log_id = {shop.id.log_id}") == [[not is_fenced]]
+        assert (await shop.wake() is StateKind.COMMITTED) != is_fenced
