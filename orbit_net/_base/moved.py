@@ -163,12 +163,17 @@ _RENAMED: Final = {
         "runner storage turn_context decisions locks transaction timers reference host repair repair_turns"
     ),
     ("_cluster.actors.durable", "_cluster.actors.durable.background"): ("poller backlog"),
+    ("_cluster.state", "_cluster.postgres"): (
+        "postgres_string=connection_string postgres_settings=settings postgres_socket=sockets postgres_scram=scram "
+        "postgres_connection=connection postgres_backends=backends postgres_dbapi=dbapi"
+    ),
     ("_cluster.transactions", "_cluster.transactions.sending"): ("grpc_transport batch_client lookups manual response"),
     ("_cluster.transactions", "_cluster.transactions.serving"): ("service batch_service authorization"),
     ("_cluster.transactions", "_cluster.transactions.coordinating"): ("coordinator dispatcher"),
     ("_cluster.transactions", "_cluster.transactions.participating"): ("participants deletions key_forms"),
     ("_cluster.transactions", "_cluster.transactions.storage"): ("disk encoding folder_owner format1 journal log"),
     ("_cluster.transactions", "_cluster.transactions.placement"): ("custody"),
+    ("_cluster.transactions.postgres", "_cluster.transactions.postgres"): ("drivers=guard steps=preparation"),
     ("_cluster.transactions.core", "_cluster.transactions.core"): ("step=effects"),
     ("_cluster.raft", "_cluster.raft.applying"): ("applier waiters unknown_outcome"),
     ("_cluster.raft", "_cluster.raft.snapshots"): ("compactor snapshot_reader=reader snapshot_intake=intake"),

@@ -48,7 +48,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	$(addprefix tests/rpc/transport/,sockets/test_socket_stream.py sockets/test_loss.py security/test_tls.py) \
 	-k 'not (600 and trio or every_module)'
 
-.PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills floods costs timed mutants wallets \
+.PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills postgres floods costs timed mutants wallets \
 	silence demo-etcd threads eager uvloop pure interop proxies grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
 	web-clients manual-layout web-channel windows oldest
 
@@ -101,6 +101,15 @@ changes: .venv-full/installed ## run the programs that show a wrong result, now 
 
 kills: .venv-full/installed ## run the stress tests of Raft and transactions: killed processes and reference cycles
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(KILLS) $(call pick,-k 'not trio')
+
+# The newest PostgreSQL of conda-forge. Its server does not run as root, so it is installed where any user can read it.
+postgres: .venv-full/group-integrations ## run the table of PostgreSQL's conditions on the installed and on the newest version
+	$(BIN)/pytest $(PARALLEL) -m 'not timed' tests/cluster/postgres $(call pick,-k 'not trio')
+	command -v micromamba > /dev/null || { $(call without,micromamba); exit; }; \
+	newest=$$(mktemp -d) && trap 'rm -rf "$$newest"' EXIT && chmod 755 "$$newest" && \
+	micromamba create -y -q -p "$$newest/env" -c conda-forge postgresql && "$$newest/env/bin/postgres" --version && \
+	POSTGRES_BIN="$$newest/env/bin" $(BIN)/pytest $(PARALLEL) -m 'not timed' tests/cluster/postgres \
+		tests/cluster/transactions/replicas/test_operating.py $(call pick,-k 'not trio')
 
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(FLOODS) $(call pick,-k 'not trio')
