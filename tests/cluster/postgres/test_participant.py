@@ -228,6 +228,28 @@ async def test_rows_that_a_deferred_trigger_writes_keep_their_deferred_constrain
     assert [tenant for _, tenant in tenants] == ["app", "monday", "app", "monday"]
 
 
+@each_driver
+async def test_deferred_trigger_may_write_a_row_before_the_one_that_it_refers_to(site, driver):
+    site.sql(LEDGER)
+    site.sql("""
+        CREATE TABLE bookings (id text PRIMARY KEY);
+        CREATE TABLE notes (booking text REFERENCES bookings INITIALLY DEFERRED);
+        GRANT ALL ON bookings, notes TO PUBLIC;
+        CREATE OR REPLACE FUNCTION post() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO notes VALUES (NEW.booking);
+            INSERT INTO bookings SELECT NEW.booking WHERE NEW.amount > 0;
+            RETURN NULL;
+        END $$
+    """)
+    site.login = "monday"
+    async with nodes(site.connector(driver), book) as [node]:
+        await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
+        with pytest.raises(TransactionAborted, match="23503"):
+            await order(node, {BOB: ["SET LOCAL ROLE app", "invoices", [0]]})
+        await site.settled()
+    assert site.sql("SELECT count(*) FROM notes") == [[1]]
+
+
 # --- maintenance -------------------------------------------------------------------------------------
 
 

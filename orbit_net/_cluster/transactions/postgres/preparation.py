@@ -9,7 +9,8 @@
   the deferred triggers, which before PostgreSQL 18 run as the role that is current then. So if ``apply`` has set
   another role, they are fired first. That also ends the deferral for the rows that they write. If they fail for it,
   the transaction is prepared as the role of ``apply``, exactly as a COMMIT would check it. Only a direct connection
-  can finish such a transaction, so behind a pooler their failure is final.
+  can finish such a transaction. So behind a pooler, a violated key is left to the PREPARE, which fires them again as
+  the connection's role. Any other failure there is final, since it may be the role's own check.
 - **Duplicates.** The result of ``apply`` cannot be read while it is prepared, but locks can: they show whether the
   result that this process has in memory is the right one.
 """
@@ -57,7 +58,9 @@ _RESTORE_ROLE: Final = (
     "SET ROLE {role}; IF r IS NOT NULL THEN PERFORM set_config('role', r, true); END IF; END $o$"
 )
 _RESTORE_ROLE_IN_POOLER: Final = (
-    f"DO $o$ BEGIN IF current_user <> {{literal}} THEN {_FIRE}; END IF; END $o$; SET ROLE {{role}}"
+    f"DO $o$ BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
+    "EXCEPTION WHEN foreign_key_violation OR unique_violation OR exclusion_violation THEN NULL; END; END IF; END $o$; "
+    "SET ROLE {role}"
 )
 
 CONFLICTS: Final = {
@@ -277,6 +280,8 @@ def _vote_after_wait(code: str) -> TransactionVote | None:
 
 
 def _json_of(result: object) -> str:
+    if isinstance(result, BaseException):
+        raise Misuse(f"apply() returned a {type(result).__name__}: raise it instead")
     try:
         return write_json(result)
     except (TypeError, ValueError):

@@ -14,10 +14,12 @@ def apply(cursor, operation):
             raise TransactionRefused("not enough money")
         case "try later":
             raise TransactionRefused("try later", retryable=True)
+        case "return":
+            return TransactionRefused("not enough money")
         case "bug":
             raise KeyError("a secret")
         case statement:
-            cursor.execute(statement)
+            return cursor.execute(statement)
 
 
 async def test_only_a_transaction_refused_of_apply_is_a_refusal(bank):
@@ -25,6 +27,7 @@ async def test_only_a_transaction_refused_of_apply_is_a_refusal(bank):
         "refuse": ("not enough money", False),
         "try later": ("try later", True),
         "bug": (None, False),
+        "return": (None, False),
         "COMMIT": (None, False),
         "INSERT INTO accounts VALUES ('ann', 1)": (None, False),  # it may be the repetition of a paid order
         "UPDATE accounts SET amount = 0 WHERE key = 'bob'": (None, True),
