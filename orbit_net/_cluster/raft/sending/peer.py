@@ -228,8 +228,9 @@ class RaftPeer:
                     self._unanswered_since = None
                     if not proven:
                         proven = True
-                        self._outage_log.reset()
                         self._report_cluster(False)
+                        if message_from_proto(answer, self._node).sender == self.peer:  # otherwise the outage lasts
+                            self._outage_log.reset()
                     self._unproven.clear()
                     message = message_from_proto(answer, self._node)
                     if message.sender != self.peer:  # checked inline: this is the hot path
