@@ -48,6 +48,18 @@ class Guarded(OrbitHealthService):
         return await super().check(HealthCheckRequest())
 
 
+class Documents:
+    """A program's own service, which denies each call for a reason other than the node's identity."""
+
+    PATH = "/app.Documents/Read"
+
+    def __mapping__(self):
+        return {self.PATH: Handler(self.read, Cardinality.UNARY_UNARY, HealthCheckRequest, HealthCheckRequest)}
+
+    async def read(self, call):
+        call.abort(Status.PERMISSION_DENIED, "the user may not read this")
+
+
 class Proxy:
     """An HTTP/2 proxy that sends all calls on the channel ``upstream``, without the headers in ``removes``."""
 
@@ -93,7 +105,7 @@ class Deployment:
 
     async def start_server(self):
         security = ClusterSecurity(secret=SECURITY.secret)
-        self.server = await self._stack.enter_async_context(Server([security.service, self.service]))
+        self.server = await self._stack.enter_async_context(Server([security.service, self.service, Documents()]))
         [self.target] = await self.server.listen("127.0.0.1:0")
         await self.reconnect_proxy()
 
@@ -215,6 +227,20 @@ async def test_node_repeats_its_handshake_with_a_server_that_has_restarted():
         assert [await status_as(A, channel) for _ in range(2)] == [Status.UNAVAILABLE, Status.OK]
         assert await status_as(A, pooled) is Status.OK  # by its retry
         assert len({headers[TOKEN] for headers in deployment.handshakes}) == 4
+
+
+async def test_denial_by_a_programs_service_keeps_its_status_and_renews_an_unknown_token():
+    async with deployed() as deployment:
+        channel = await deployment.channel(A)
+        assert await status_as(A, channel) is Status.OK
+        await deployment.start_server()
+        with pytest.raises(RpcError, match="the user may not read this") as raised:
+            types = HealthCheckRequest, HealthCheckRequest
+            async with channel.request(Documents.PATH, Cardinality.UNARY_UNARY, *types, timeout=HANG) as call:
+                await call.send_message(HealthCheckRequest(), end=True)
+                await call.recv_message()
+        assert raised.value.status is Status.PERMISSION_DENIED
+        assert await status_as(A, channel) is Status.OK
 
 
 async def test_node_whose_token_was_evicted_repeats_its_handshake(monkeypatch):
