@@ -92,6 +92,19 @@ async def test_final_no_vote_of_an_own_participant_is_a_refusal(bank, vote, expe
         assert await abort_of(app, {CHECKING: -1, LEDGER: 1}) == expected
 
 
+async def test_participant_that_delegates_to_a_built_in_one_passes_on_only_its_refusals(bank):
+    async with bank() as (world, app):
+        inner = world.nodes["b"].participants
+
+        async def prepare(transaction_id, operations, timeout):
+            return await inner.prepare(CHECKING, transaction_id, operations)
+
+        world.registry.add(LEDGER, wrapper := Ledger())
+        wrapper.prepare = prepare
+        assert await abort_of(app, {LEDGER: -500}) == ("not enough money", False)
+        assert await abort_of(app, {LEDGER: "a bug"}) == (None, False)
+
+
 async def test_conflicts_outages_and_unknown_actors_are_no_refusals(bank):
     async with bank() as (world, app):
         assert await abort_of(app, {actor("own", "missing"): 1}) == (None, False)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.core.messages import TransactionVote
 from orbit_net._cluster.transactions.core.records import Pruned
-from orbit_net._cluster.transactions.core.refusals import as_refusal
+from orbit_net._cluster.transactions.core.refusals import no_vote
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -107,8 +107,7 @@ class History:
         if abort is None:
             # Another attempt gets a new number, which is above the horizon.
             return TransactionVote.no("the transaction is older than this participant's history", retryable=True)
-        vote = TransactionVote.no(abort.reason, retryable=abort.retryable)
-        return as_refusal(vote) if abort.is_refusal else vote
+        return no_vote(abort.reason, retryable=abort.retryable, is_refusal=abort.is_refusal)
 
     def abort(self, name: Name, reason: str, *, retryable: bool = False, is_refusal: bool = False) -> None:
         """Record an abort, evicting the oldest if necessary. The flags are those of the no vote that caused it."""

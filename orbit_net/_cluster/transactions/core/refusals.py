@@ -25,8 +25,17 @@ class OwnRefusal(TransactionRefused):
         return cls(str(error), retryable=error.retryable)
 
 
+def no_vote(reason: str, *, retryable: bool = False, is_refusal: bool = False) -> TransactionVote:
+    """Return a no vote of our own participants. It keeps its mark if a program's participant passes it on."""
+    vote = TransactionVote.no(reason, retryable=retryable)
+    object.__setattr__(vote, "_is_refusal", is_refusal)
+    return vote
+
+
 def as_refusal(vote: TransactionVote) -> TransactionVote:
-    """Return a marked copy of a no vote, which equals the original."""
+    """Return a copy of a no vote that is marked as a refusal, unless it is from :func:`no_vote`."""
+    if hasattr(vote, "_is_refusal"):
+        return vote
     marked = TransactionVote(vote.kind, vote.reason, vote.retryable, vote.state)
     object.__setattr__(marked, "_is_refusal", True)
     return marked

@@ -26,6 +26,7 @@ import anyio
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._cluster.model.key import forms_of
 from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionVote
+from orbit_net._cluster.transactions.core.refusals import no_vote
 from orbit_net._cluster.transactions.sending.internals import internals_of
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
@@ -119,7 +120,7 @@ class KeyForms:
                     f"{actor} is stored on {node}, where the key {homes[node]!r} leads, but this transaction uses "
                     f"another type of key, which leads to {self._node_id}. Use one type of key for each participant"
                 )
-                return TransactionVote.no(reason, retryable=state is StateKind.PREPARED)
+                return no_vote(reason, retryable=state is StateKind.PREPARED)
         return None
 
     def _enqueue(self, node: NodeId, actor: AddressableReference) -> _Batch:
