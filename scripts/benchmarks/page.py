@@ -248,6 +248,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         latency of 0.5 to 1 ms at p50, and 2 to 5 ms at p99.
 
         The table shows the same programs on one loopback connection, with 64 requests in flight or with 1 caller.
+        Each process holds 20,000 actor references, so a full garbage collection shows in p99. In the last row, both
+        processes [freeze](process.md#garbage-collection) the objects of their start.
         Orbit-RS also expects 100 to 500 kB per connection: see [memory](#memory-per-idle-connection).""",
         {
             "invocations of 1 kB per second": _rate("stream-1kb"),

@@ -106,7 +106,11 @@ SECTIONS = {
         [replace(peer, server=f"{peer.server or peer.client}:MANY") for peer in _TRANSPORTS],
         has_protos=True,
     ),
-    "expected": Section(("stream-1kb", "check", "one-check"), _TRANSPORTS, has_protos=True),
+    "expected": Section(
+        ("stream-1kb", "check", "one-check"),
+        [*_TRANSPORTS, Peer("`gc.freeze()`, asyncio", "benchmarks.transports.orbit:FROZEN")],
+        has_protos=True,
+    ),
     "pool": Section(
         ("unary",),
         [

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import AsyncGenerator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
 from types import SimpleNamespace
+from typing import TypeVar
 
 from orbit_net import orbit_rs as api
 from orbit_net.proto.orbit import shared
@@ -18,6 +20,8 @@ from orbit_net.transactions import ParticipantRegistry, TransactionService
 from ..echo import Duplex
 from ..workloads import Workloads, check
 from .load import ACTORS, COMMAND, DATA, HOSTS, MANY_NODES, NODES, UNDO, Call, Participant, echo, workloads
+
+Started = TypeVar("Started")
 
 _ME = api.NodeId("client")
 _NODES = [api.NodeId(f"node-{n}") for n in range(MANY_NODES)]
@@ -141,3 +145,15 @@ async def connect(address: str) -> AsyncGenerator[Workloads, None]:
         channel = await pool.get_connection(addresses[_NODES[0]])
         stubs = api.ConnectionServiceStub(channel), api.HealthServiceStub(channel)
         yield workloads(_Client(*stubs, sender, raft, list(addresses)))
+
+
+@asynccontextmanager
+async def _frozen(opened: AbstractAsyncContextManager[Started]) -> AsyncGenerator[Started, None]:
+    """Take what exists after the start out of the garbage collector's view, as the manual advises."""
+    async with opened as started:
+        gc.collect()
+        gc.freeze()
+        yield started
+
+
+FROZEN = SimpleNamespace(serve=lambda: _frozen(serve()), connect=lambda address: _frozen(connect(address)))
