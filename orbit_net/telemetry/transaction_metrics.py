@@ -23,7 +23,10 @@ _DOUBTS: Final = gauge(
     "orbit.transactions.in_doubt", "{vote}", _NODE, "Actors that have voted yes and await the decision"
 )
 _SINCE: Final = gauge(
-    "orbit.transactions.in_doubt_since", "s", _NODE, "Unix time of the oldest in-doubt vote; 0 if there is none"
+    "orbit.transactions.in_doubt_since",
+    "s",
+    _NODE,
+    "Unix time when this process cast or recovered its oldest in-doubt vote; 0 if there is none",
 )
 
 INSTRUMENTS: Final = (_PHASE, _DOUBTS, _SINCE)
