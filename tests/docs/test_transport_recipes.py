@@ -25,9 +25,9 @@ from orbit_net.testing import ChannelFor
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 
-def run_recipe(page, **names):
+def run_recipe(page, marker, **names):
     text = (Path(__file__).parents[2] / "docs/transports" / page).read_text("utf-8")
-    [code] = re.findall(r"```py\n(.*?)```", text, re.DOTALL)
+    [code] = [code for code in re.findall(r"```py\n(.*?)```", text, re.DOTALL) if marker in code]
     exec(code, names)
     return SimpleNamespace(**names)
 
@@ -50,7 +50,9 @@ async def test_health_status_follows_the_outage_and_the_recovery_of_a_database(f
             await faults.pop()()
 
     health, database = OrbitHealthService(), SimpleNamespace(execute=execute)
-    recipe = run_recipe("health.md", anyio=anyio, suppress=suppress, health=health, database=database)
+    recipe = run_recipe(
+        "health.md", "def follow_database", anyio=anyio, suppress=suppress, health=health, database=database
+    )
     async with (
         ChannelFor([health]) as channel,
         anyio.create_task_group() as tasks,
@@ -71,7 +73,9 @@ async def test_invocation_needs_a_token_and_sees_its_identity_while_a_health_che
 
     services = [OrbitConnectionService(NodeId("a"), invoke), OrbitHealthService()]
     classes = {"Server": Server, "BearerAuthentication": BearerAuthentication}
-    recipe = run_recipe("security.md", client_services=services, tls=None, verify=verify, **classes)
+    recipe = run_recipe(
+        "security.md", "BearerAuthentication(", client_services=services, tls=None, verify=verify, **classes
+    )
     actor = AddressableReferenceConverter.to_proto(AddressableReference("Greeter", NoKey()))
     request = InvocationRequestProto(reference=actor, method="name", arguments="[]")
     messages = [MessageProto(message_id=1, content=MessageContentProto(invocation_request=request))]

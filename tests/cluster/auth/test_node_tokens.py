@@ -280,7 +280,7 @@ async def test_channel_whose_name_is_not_ascii_still_proves_the_secret():
     async with deployed() as deployment:
         host, _, port = deployment.target.rpartition(":")
         connector, settings = partial(anyio.connect_tcp, host, int(port)), SECURITY.introduced(A, ChannelSettings())
-        async with Channel("bücher.example:1", connector=connector, settings=settings) as channel:
+        async with Channel("bücher.example:1", connector=connector, settings=settings, proxy=None) as channel:
             assert await status_as(A, channel) is Status.OK
 
 

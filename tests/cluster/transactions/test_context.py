@@ -43,6 +43,7 @@ async def test_transaction_that_has_waited_for_another_sends_in_its_own_context(
             for user, patience in {"ann": 9, "bob": 9, "cyd": 2.2, "dee": 9}.items():
                 tasks.start_soon(request, user, patience)
                 await anyio.sleep(0.1)
+    seen.sort(key=lambda sent: sent[0])  # one transaction's decision and the next one's Prepare leave in any order
     assert [(user, kind) for user, kind, _ in seen] == [
         ("ann", Prepare),
         ("bob", Prepare),
