@@ -5,7 +5,8 @@ its next actor, and would get none before the waiters have timed out. So at most
 database. Any other Prepare only tries the lock, and if that fails, it queues here without a thread.
 
 The first of each actor's queue tries again: after a decision of this process on that actor, and otherwise with a
-backoff. It waits in the database as soon as it may. Its ``lock_timeout`` starts when it becomes the first.
+backoff. It waits in the database as soon as it may. Its ``lock_timeout`` starts when it becomes the first, and
+again with each such decision: the Prepares have no order during their attempts, so one may be overtaken often.
 
 A single thread has no half. It may wait while no other transaction has a vote or a Prepare in this process, since
 trying alone would never win against the waiters of other processes.
@@ -14,12 +15,15 @@ trying alone would never win against the waiters of other processes.
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from threading import Semaphore
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._cluster.postgres.errors import LOCK_NOT_AVAILABLE
+from orbit_net._cluster.transactions.postgres.preparation import conflict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -39,25 +43,40 @@ class ActorWaits:
     Attributes:
         waiters: Has a unit for each thread that may wait in the database.
         queues: By the actor's lock. A Prepare leaves its queue during each attempt, which may wait for long.
+        deadlines: Of each Prepare that is being repeated, on the event loop's clock.
     """
 
     def __init__(self, threads: int, lock_timeout: float) -> None:
         self.waiters = Semaphore(max(threads // 2, 1))
         self.queues: dict[int, deque[Signal]] = {}
+        self.deadlines: dict[Preparation, float] = {}
         self._lock_timeout = lock_timeout
 
     async def retry(
         self, preparation: Preparation, attempt: Callable[[], Awaitable[TransactionVote | None]]
     ) -> TransactionVote:
         """Repeat a Prepare that has found its actor in use, until it has a vote."""
-        await self._pause(preparation.lock, _FIRST_PAUSE, is_first=False)
-        pause, deadline = _FIRST_PAUSE, anyio.current_time() + self._lock_timeout
+        self.deadlines[preparation] = inf
+        try:
+            await self._pause(preparation.lock, _FIRST_PAUSE, is_first=False)
+            self.deadlines[preparation] = anyio.current_time() + self._lock_timeout
+            return await self._repeat(preparation, attempt)
+        finally:
+            del self.deadlines[preparation]
+
+    async def _repeat(
+        self, preparation: Preparation, attempt: Callable[[], Awaitable[TransactionVote | None]]
+    ) -> TransactionVote:
+        pause = _FIRST_PAUSE
         while True:
+            deadline = self.deadlines[preparation]
             preparation.wait = max(deadline - anyio.current_time(), 0)
             preparation.is_last = not preparation.wait
-            if (vote := await attempt()) is not None:
+            vote = await attempt()
+            has_timed_out = not preparation.has_lock and vote == conflict(LOCK_NOT_AVAILABLE)
+            if vote is not None and not (has_timed_out and self.deadlines[preparation] > deadline):
                 return vote
-            pause = min(2 * pause, _MAX_PAUSE, deadline - anyio.current_time())
+            pause = min(2 * pause, _MAX_PAUSE, max(self.deadlines[preparation] - anyio.current_time(), 0))
             await self._pause(preparation.lock, pause, is_first=True)
 
     async def _pause(self, lock: int, seconds: float, *, is_first: bool) -> None:
@@ -74,6 +93,13 @@ class ActorWaits:
             queue.remove(turn)
             if not queue:
                 del self.queues[lock]
+
+    def release(self, lock: int) -> None:
+        """Note that a decision has released a lock."""
+        for preparation in self.deadlines:
+            if preparation.lock == lock:
+                self.deadlines[preparation] = anyio.current_time() + self._lock_timeout
+        self.wake(lock)
 
     def wake(self, lock: int) -> None:
         """Have the first Prepare that waits for a lock try again."""

@@ -90,3 +90,23 @@ async def test_prepare_that_is_cancelled_without_a_thread_leaves_its_queue(bank)
         assert (queued(node), bank.sql(PREPARED)) == (0, [[holder.to_name(ANN)]])
         await node.sender.send_message(ANN, Commit(holder))
         assert await bank.balances() == {"ann": 105, "bob": 100}
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_each_decision_on_the_actor_restarts_the_lock_timeout_of_an_overtaken_prepare():
+    from orbit_net._cluster.transactions.postgres.actor_waits import ActorWaits
+    from orbit_net._cluster.transactions.postgres.preparation import Preparation, conflict
+
+    waits, preparation, start = ActorWaits(1, lock_timeout=1), Preparation("name", 7, [], HANG), anyio.current_time()
+
+    async def lose():
+        is_last = preparation.is_last
+        await anyio.sleep(0.3)  # for the thread
+        if anyio.current_time() < start + 10:
+            waits.release(7)
+        waits.release(8)
+        return conflict("55P03") if is_last else None
+
+    assert await waits.retry(preparation, lose) == conflict("55P03")
+    assert 10 < anyio.current_time() - start < 12
+    assert not waits.deadlines
