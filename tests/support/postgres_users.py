@@ -32,7 +32,8 @@ _OTHERS = """
 _RESET = f"""
     {"".join(f"ALTER ROLE {login} IN DATABASE site RESET ALL; " for login in LOGINS)}ALTER DATABASE site RESET ALL;
     DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION app;
-    GRANT SELECT ON pg_locks, pg_stat_activity TO PUBLIC;
+    GRANT SELECT ON pg_locks, pg_stat_activity, pg_policy, pg_language TO PUBLIC;
+    GRANT EXECUTE ON FUNCTION set_config TO PUBLIC;
     SET ROLE app; CREATE TABLE entries (key text PRIMARY KEY, details jsonb); RESET ROLE
 """
 """Creating and deleting a database costs more than most tests."""

@@ -74,7 +74,6 @@ _TOUCH: Final = f"SELECT {HORIZON} FROM (SELECT {_FROM} ORDER BY actor LIMIT 1 F
 """COMMIT waits for the standby only after a write to the WAL. A row lock is one that changes nothing."""
 _IS_SECURED: Final = "SELECT row_security_active('orbit_actors')"
 """It is much cheaper than the check that it guards, which reads the policies."""
-_HIDDEN: Final = row_security.hidden_among("orbit_actors", "orbit_format")
 _CANCEL_AT: Final = 0.9
 """The share of a request's remaining time after which its COMMIT is cancelled, so that the error has the cause."""
 _SNAPSHOT_PAUSE: Final = 60_000
@@ -178,8 +177,10 @@ class _Session:
         return rows
 
     def _check_policies(self) -> None:
-        for _, table, role in self._run((_HIDDEN,)):
-            raise Unusable(f"{self._name}: {row_security.remedy(table, role)}")
+        [(may_read,)] = self._run((row_security.MAY_READ_POLICIES,))
+        hidden = row_security.hidden_among("orbit_actors", "orbit_format", may_read_policies=may_read)
+        for _, *row in self._run((hidden,)):
+            raise Unusable(f"{self._name}: {row_security.remedy(*row)}")
 
     def turned_off(self) -> list[str]:
         """Return the names of the durability settings that are off."""

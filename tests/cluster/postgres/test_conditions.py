@@ -190,10 +190,28 @@ async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_re
 
 
 @each_user
-async def test_writes_do_not_need_the_views_of_locks_and_backends(site, form):
-    site.sql("REVOKE SELECT ON pg_locks, pg_stat_activity FROM PUBLIC")
+async def test_role_that_may_not_read_the_policies_rejects_a_table_with_row_security(site, form):
+    async with running(form, site) as user:
+        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+        assert "GRANT SELECT ON pg_policy TO" in str(await failure_to_open(user, form))
+        site.sql(f"ALTER TABLE {user.table} DISABLE ROW LEVEL SECURITY; GRANT SELECT ON pg_policy TO PUBLIC")
+
+
+@each_user
+async def test_writes_do_not_need_the_catalogs_of_locks_backends_policies_and_languages(site, form):
+    site.sql("REVOKE SELECT ON pg_locks, pg_stat_activity, pg_policy, pg_language FROM PUBLIC")
     async with running(form, site) as user:
         await site.end_sessions()
+        await user.check()
+
+
+@pytest.mark.parametrize("form", DRIVERS)
+async def test_participant_that_may_not_call_set_config_writes_until_the_server_is_read_only(site, form):
+    site.sql("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")
+    async with running(form, site) as user:
+        async with site.server_setting("default_transaction_read_only", "on"):
+            await check_that_nothing_is_written(user)
         await user.check()
 
 

@@ -279,6 +279,33 @@ async def test_decisions_go_on_in_a_database_that_is_set_read_only(site, driver)
     assert keys_in(site) == {"ann"}
 
 
+async def test_connection_of_psycopg_that_is_set_read_write_is_exempt_from_a_read_only_default(site):
+    def connect():
+        connection = site.connector("psycopg")()
+        connection.read_only = False
+        return connection
+
+    site.sql(f"ALTER DATABASE {site.name} SET default_transaction_read_only = on")
+    await site.end_sessions()
+    async with nodes(connect, insert) as [node]:
+        await order(node, {ANN: 0})
+        await site.settled()
+    assert keys_in(site) == {"ann"}
+
+
+async def test_connection_that_loads_floats_as_decimals_works_with_a_statement_timeout(site):
+    def connect():
+        connection = site.connector("pg8000")()
+        connection.register_in_adapter(701, Decimal)
+        return connection
+
+    site.set_for_login("statement_timeout = '30s'")
+    async with nodes(connect, insert) as [node]:
+        await order(node, {ANN: 0})
+        await site.settled()
+    assert keys_in(site) == {"ann"}
+
+
 @each_driver
 async def test_wait_for_an_actor_or_a_row_is_retryable_under_a_short_statement_timeout(site, driver):
     site.set_for_login("statement_timeout = '300ms'")

@@ -61,7 +61,7 @@ def _is_prepared(connection: Connection, condition: str) -> bool:
 
 def _has_committed(connection: Connection, condition: str) -> bool:
     query = f"SELECT 'found' FROM {connection.table} WHERE {condition} LIMIT 1"
-    rows = connection.rows(f"{_OWN}; {query}; {row_security.hidden_among(connection.table)}")
+    rows = connection.rows(f"{_OWN}; {query}; {connection.find_hidden}")
     if rows and rows[0][0] == "hidden":
         raise Outage(row_security.remedy(*rows[0][1:]))
     return bool(rows)

@@ -53,14 +53,14 @@ if TYPE_CHECKING:
 _GUARD: Final = "DECLARE orbit_guard CURSOR WITH HOLD FOR SELECT current_setting('apply() must not commit')"
 _FIRE: Final = "SET CONSTRAINTS ALL IMMEDIATE"
 _RESTORE_ROLE: Final = (
-    f"DO $o$ DECLARE r text; BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
+    f"DO {{quote}} DECLARE r text; BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
     "EXCEPTION WHEN OTHERS THEN r := current_user; END; END IF; "
-    "SET ROLE {role}; IF r IS NOT NULL THEN PERFORM set_config('role', r, true); END IF; END $o$"
+    "SET ROLE {role}; IF r IS NOT NULL THEN EXECUTE 'SET LOCAL ROLE ' || quote_ident(r); END IF; END {quote}"
 )
 _RESTORE_ROLE_IN_POOLER: Final = (
-    f"DO $o$ BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
-    "EXCEPTION WHEN foreign_key_violation OR unique_violation OR exclusion_violation THEN NULL; END; END IF; END $o$; "
-    "SET ROLE {role}"
+    f"DO {{quote}} BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
+    "EXCEPTION WHEN foreign_key_violation OR unique_violation OR exclusion_violation THEN NULL; END; END IF; "
+    "END {quote}; SET ROLE {role}"
 )
 
 CONFLICTS: Final = {
@@ -250,7 +250,8 @@ class Preparation:
         restore = f"SET ROLE {connection.role}"
         if connection.role_literal:
             template = _RESTORE_ROLE if connection.is_direct else _RESTORE_ROLE_IN_POOLER
-            restore = template.format(literal=connection.role_literal, role=connection.role)
+            quote = f"${'o' * len(connection.role)}$"  # too long to occur in the role's name
+            restore = template.format(literal=connection.role_literal, role=connection.role, quote=quote)
         return f"CLOSE orbit_guard; {restore}; {connection.synchronous}; {marks}PREPARE TRANSACTION '{self.name}'"
 
     def _repeated_vote(self, connection: Connection) -> TransactionVote | None:

@@ -27,12 +27,11 @@ _FIND_TABLE: Final = """
     FROM pg_class WHERE oid = to_regclass('orbit_commits')
 """
 _TRIGGERS_NEED_ROLE: Final = """
-    SELECT quote_literal(current_user) FROM pg_language
-    WHERE lanname = 'plpgsql' AND has_language_privilege('public', oid, 'USAGE')
-        AND current_setting('server_version_num')::int < 180000
+    SELECT quote_literal(current_user) WHERE current_setting('server_version_num')::int < 180000
+        AND CASE WHEN to_regproc('plpgsql_inline_handler') IS NOT NULL
+            THEN has_language_privilege('public', 'plpgsql', 'USAGE') END
 """
 """Has a row if a deferred trigger runs as the role that is current when it fires, and any role may use a DO block."""
-_HIDDEN: Final = row_security.hidden_among("orbit_commits")
 _NOT_CREATED: Final = (NOT_PERMITTED, "3F000")
 """SQLSTATE codes: no privilege, and no schema in the search path."""
 
@@ -57,6 +56,7 @@ class Connection:
         statement_timeout: That setting in seconds, or 0.
         synchronous: The statements that make the current transaction wait for the standby.
         fence_check: SQL for whether an operator has set the database read-only.
+        find_hidden: The query for whether row-level security hides the rows of the table.
         is_direct: Whether the peer is the backend itself. A pooler would pass a session's settings on to others.
         has_unsafe_pool: Set for all connections of the participant once a server connection of its pooler has shown
             settings with which COMMIT PREPARED may not wait for the standby.
@@ -76,6 +76,7 @@ class Connection:
         self.tag = backends.new_tag()
         self.has_unsafe_pool = has_unsafe_pool
         self.table = self.role = self.role_literal = self.isolation = self.synchronous = self.fence_check = ""
+        self.find_hidden = ""
         self.statement_timeout = 0.0
         self.is_direct = self.runs_program = False
         self.is_reusable = self.may_list_locks = True
@@ -99,7 +100,8 @@ class Connection:
         if not self.is_direct and hasattr(driver, "prepare_threshold"):
             driver.prepare_threshold = None  # a pooler's next server connection would lack the prepared statement
         abandoned.terminate(self.rows, backends.BY_COMMENT if self.is_direct else backends.BY_COMMENT_IN_POOLER)
-        is_fenced, self.fence_check = read_only.check_fence(self.rows)
+        is_exempt = getattr(driver, "read_only", None) is False  # psycopg then says READ WRITE itself
+        is_fenced, self.fence_check = (False, "false") if is_exempt else read_only.check_fence(self.rows)
         if is_for_apply and is_fenced:  # decisions go on, so that the database can be drained
             raise Outage(read_only.FENCED)
         self.table = self._find_table(is_fenced=is_fenced)
@@ -114,7 +116,8 @@ class Connection:
     def _check_server(self) -> str:
         """Check that the server can prepare and commit, and return the value of ``synchronous_commit`` to use."""
         [row] = self.rows(_CHECK)
-        is_standby, slots, is_autocommit, pid, self.role, level, is_unsafe, self.statement_timeout = row
+        is_standby, slots, is_autocommit, pid, self.role, level, is_unsafe, statement_timeout = row
+        self.statement_timeout = float(statement_timeout)  # the program may load it as a Decimal
         if is_standby:
             raise Outage(standby.IS_STANDBY)
         if not is_autocommit:  # it could prepare, but never commit
@@ -140,9 +143,12 @@ class Connection:
             raise ConfigurationError(
                 f"a privilege is missing: GRANT SELECT, INSERT, DELETE ON orbit_commits TO {self.role}"
             )
-        for _, table, role in self.rows(_HIDDEN):
-            raise ConfigurationError(row_security.remedy(table, role))
-        return f"{schema}.orbit_commits"
+        table = f"{schema}.orbit_commits"
+        [(may_read,)] = self.rows(row_security.MAY_READ_POLICIES)
+        self.find_hidden = row_security.hidden_among(table, may_read_policies=may_read)
+        for _, *row in self.rows(self.find_hidden):
+            raise ConfigurationError(row_security.remedy(*row))
+        return table
 
     def _create_table(self) -> None:
         try:

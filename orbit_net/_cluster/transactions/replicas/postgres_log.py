@@ -61,6 +61,7 @@ class PostgresLog:
         self._backends = Backends(self._name, Connector(settings, _TIMEOUT), _TIMEOUT)
         self._connection: PostgresConnection | None = None
         self._has_claimed = self._is_copy = False
+        self._find_hidden = ""  # the query of each connection for tables whose rows it may not see
         self._thread = ThreadPool("orbit_net shared log", 1)
 
     async def connect(self) -> None:
@@ -81,7 +82,7 @@ class PostgresLog:
         def leave() -> None:
             with suppress(StorageError):
                 if last is not None and self._connection is not None:
-                    self._transact(*_statements(last))
+                    self._transact(*_statements(last, self._find_hidden))
             self._disconnect()
 
         if self._thread.is_closed:
@@ -96,6 +97,8 @@ class PostgresLog:
     def _connect(self) -> None:
         if self._connection is None:
             self._connection = self._backends.connect()
+            [(may_read,)] = self._transact((row_security.MAY_READ_POLICIES,))
+            self._find_hidden = row_security.hidden_among(*schema.TABLES, may_read_policies=may_read)
             if self._has_claimed:
                 self._report_copy()
 
@@ -118,7 +121,7 @@ class PostgresLog:
             raise Unusable(f"the shared log in {self._name} has {mark!r}, which needs a newer release of orbit_net")
         node = self._node
         new_family = family_of(1 << 62 | randbits(62))
-        self._transact((schema.HIDDEN,))  # otherwise the error of a write would name no remedy
+        self._transact((self._find_hidden,))  # otherwise the error of a write would name no remedy
         (_, _, is_copy, is_rewound), *claimed = self._transact(
             (schema.REGISTER, node, new_family),
             (schema.LOCK_COORDINATOR, node),
@@ -161,14 +164,14 @@ class PostgresLog:
 
     def _run(self, work: Round) -> Result | None:
         result, is_held = Result([LOST] * len(work.asked)), False
-        for kind, *row in self._transact(*_statements(work)):
+        for kind, *row in self._transact(*_statements(work, self._find_hidden)):
             if kind == "held":
                 is_held = True
             else:
                 _take_row(work, result, kind, row)
         if is_held:
             return result
-        own = self._transact((schema.OWN_SLOT, work.slot.log_id), (schema.HIDDEN,))
+        own = self._transact((schema.OWN_SLOT, work.slot.log_id), (self._find_hidden,))
         [(floor, beat, is_held)] = own or [(None, 0, False)]
         if has_lost_writes(work, floor, beat, is_held=is_held):
             self._transact(*((sql, family_of(work.slot.log_id)) for sql in schema.MARK_REWOUND))
@@ -208,7 +211,7 @@ class PostgresLog:
         return f"<PostgresLog in {self._name}>"
 
 
-def _statements(work: Round) -> list[Statement]:
+def _statements(work: Round, find_hidden: str) -> list[Statement]:
     """Return the statements of a round.
 
     Reads go first. A frozen replica may leave a large result unread, and the server must not wait with a lock.
@@ -224,7 +227,7 @@ def _statements(work: Round) -> list[Statement]:
         statements.append((schema.ORPHANS, family, slot.log_id, adopted))
         statements.append((schema.REFUSED, family, sweep.refusals))
     if asked or sweep is not None:  # a hidden record would look like an abort
-        statements.append((schema.HIDDEN,))
+        statements.append((find_hidden,))
     decided = [(one.transaction_id.number, one.transaction_id.id, encode_record(one).decode()) for one in work.decided]
     statements.append((schema.WRITE, *slot, work.beat, work.confirmed, work.floor, json.dumps(decided)))
     if work.ended:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit_net._cluster.postgres.row_security import hidden_among
 from orbit_net._cluster.transactions.core.commits import NUMBER_BITS, RETAINED
 from orbit_net._cluster.transactions.replicas.rounds import LONG_SILENCE, SILENCE
 from orbit_net._cluster.transactions.transaction_id import SHARED_NUMBERS, SLOT_BITS
@@ -64,7 +63,7 @@ CREATE: Final = (
     )""",
     "CREATE INDEX IF NOT EXISTS orbit_decisions_unfinished ON orbit_decisions (log_id) WHERE NOT finished",
 )
-HIDDEN: Final = hidden_among("orbit_coordinators", "orbit_slots", "orbit_decisions")
+TABLES: Final = ("orbit_coordinators", "orbit_slots", "orbit_decisions")
 NEW_LOG: Final = (
     "BEGIN; CREATE TABLE IF NOT EXISTS orbit_saved_commits (id uuid, record text, refusal text); "
     "INSERT INTO orbit_saved_commits SELECT id, record, refusal FROM orbit_decisions JOIN orbit_slots USING (log_id) "
