@@ -134,7 +134,7 @@ async def test_function_of_the_guide_commits_only_if_all_vote_yes_and_releases_l
         world.registry.add(LEDGER, Ledger(lambda method: anyio.sleep(5 if method == "prepare" else 0)))
 
         async def transact(changes):
-            return await namespace["transact"](world.nodes["app"].sender, prepare_of(changes).operations, world.tasks)
+            return await namespace["coordinate"](world.nodes["app"].sender, prepare_of(changes).operations, world.tasks)
 
         assert await transact(CHANGES)
         assert not await transact({CHECKING: -500, SAVINGS: 500})
