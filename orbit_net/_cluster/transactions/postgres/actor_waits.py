@@ -6,7 +6,8 @@ database. Any other Prepare only tries the lock, and if that fails, it queues he
 
 The first of each actor's queue tries again: after a decision of this process on that actor, and otherwise with a
 backoff. It waits in the database as soon as it may. Its ``lock_timeout`` starts when it becomes the first, and
-again with each such decision: the Prepares have no order during their attempts, so one may be overtaken often.
+again with each commit on that actor: the Prepares have no order during their attempts, so one may be overtaken often.
+An abort does not restart it, since that would prolong a deadlock with each of its victims.
 
 A single thread has no half. It may wait while no other transaction has a vote or a Prepare in this process, since
 trying alone would never win against the waiters of other processes.
@@ -94,12 +95,11 @@ class ActorWaits:
             if not queue:
                 del self.queues[lock]
 
-    def release(self, lock: int) -> None:
-        """Note that a decision has released a lock."""
+    def extend(self, lock: int) -> None:
+        """Restart the timeouts of the Prepares that wait for a lock."""
         for preparation in self.deadlines:
             if preparation.lock == lock:
                 self.deadlines[preparation] = anyio.current_time() + self._lock_timeout
-        self.wake(lock)
 
     def wake(self, lock: int) -> None:
         """Have the first Prepare that waits for a lock try again."""

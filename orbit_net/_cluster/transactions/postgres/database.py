@@ -210,8 +210,10 @@ class Database:
             level = self._logged.level("role", anyio.current_time(), logging.ERROR)
             _log.log(level, "participant %s cannot finish %s: %s", actor, identity, error.remedy)
             raise
-        if self._waits.deadlines and name in self._votes:  # the Abort of a waiter releases nothing
-            self._waits.release(actor_lock(actor))
+        if self._waits.deadlines:
+            if has_committed:
+                self._waits.extend(actor_lock(actor))
+            self._waits.wake(actor_lock(actor))
         self._end(name, "commit" if commit else "abort", "done" if has_committed == commit else "refused")
         if has_committed != commit:
             found = "has committed" if has_committed else "is neither prepared nor committed"

@@ -93,7 +93,7 @@ async def test_prepare_that_is_cancelled_without_a_thread_leaves_its_queue(bank)
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_each_decision_on_the_actor_restarts_the_lock_timeout_of_an_overtaken_prepare():
+async def test_each_commit_on_the_actor_restarts_the_lock_timeout_of_an_overtaken_prepare():
     from orbit_net._cluster.transactions.postgres.actor_waits import ActorWaits
     from orbit_net._cluster.transactions.postgres.preparation import Preparation, conflict
 
@@ -103,8 +103,8 @@ async def test_each_decision_on_the_actor_restarts_the_lock_timeout_of_an_overta
         is_last = preparation.is_last
         await anyio.sleep(0.3)  # for the thread
         if anyio.current_time() < start + 10:
-            waits.release(7)
-        waits.release(8)
+            waits.extend(7)
+        waits.extend(8)
         return conflict("55P03") if is_last else None
 
     assert await waits.retry(preparation, lose) == conflict("55P03")
