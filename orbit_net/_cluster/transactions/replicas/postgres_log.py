@@ -44,6 +44,7 @@ _PRIVILEGES: Final = (
     "The first replica needs CREATE on the schema, and each needs SELECT, INSERT, UPDATE and DELETE on "
     "orbit_coordinators, orbit_slots and orbit_decisions"
 )
+_FIND_HIDDEN: Final = row_security.hidden_among(*schema.TABLES, may_read_policies=True)
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -61,7 +62,7 @@ class PostgresLog:
         self._backends = Backends(self._name, Connector(settings, _TIMEOUT), _TIMEOUT)
         self._connection: PostgresConnection | None = None
         self._has_claimed = self._is_copy = False
-        self._find_hidden = ""  # the query of each connection for tables whose rows it may not see
+        self._find_hidden = _FIND_HIDDEN  # until a connection shows that the role may not read the policies
         self._thread = ThreadPool("orbit_net shared log", 1)
 
     async def connect(self) -> None:
@@ -211,7 +212,7 @@ class PostgresLog:
         return f"<PostgresLog in {self._name}>"
 
 
-def _statements(work: Round, find_hidden: str) -> list[Statement]:
+def _statements(work: Round, find_hidden: str = _FIND_HIDDEN) -> list[Statement]:
     """Return the statements of a round.
 
     Reads go first. A frozen replica may leave a large result unread, and the server must not wait with a lock.

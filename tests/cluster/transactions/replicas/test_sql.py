@@ -46,7 +46,7 @@ class Replica:
         """Run a round whose response nobody reads."""
         from orbit_net._cluster.transactions.replicas.postgres_log import _statements
 
-        self.log._transact(*_statements(work, self.log._find_hidden))
+        self.log._transact(*_statements(work))
 
     def run(self, *arguments, **work):
         result = self.log._run(self.new_round(*arguments, **work))
