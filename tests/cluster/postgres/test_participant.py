@@ -217,6 +217,24 @@ async def test_deferred_trigger_checks_the_rows_of_the_role_that_apply_has_set(s
 
 
 @each_driver
+async def test_deferred_trigger_may_write_rows_that_are_valid_only_together(site, driver):
+    site.sql(LEDGER)
+    site.login = "monday"
+    async with nodes(site.connector(driver), book) as [node]:
+        await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
+        site.sql("""
+            CREATE OR REPLACE FUNCTION post() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                INSERT INTO lines (booking, amount) VALUES (NEW.booking, NEW.amount);
+                RETURN NULL;
+            END $$
+        """)
+        with pytest.raises(TransactionAborted, match="23514"):
+            await order(node, {BOB: ["SET LOCAL ROLE app", "invoices", [30]]})
+        await site.settled()
+    assert site.sql("SELECT count(*), sum(amount) FROM lines") == [[2, 0]]
+
+
+@each_driver
 async def test_rows_that_a_deferred_trigger_writes_keep_their_deferred_constraints(direct, driver):
     direct.sql(LEDGER)
     direct.login = "monday"

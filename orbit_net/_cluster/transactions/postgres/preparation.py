@@ -9,8 +9,11 @@
   the deferred triggers, which before PostgreSQL 18 run as the role that is current then. So if ``apply`` has set
   another role, they are fired first. That also ends the deferral for the rows that they write. If they fail for it,
   the transaction is prepared as the role of ``apply``, exactly as a COMMIT would check it. Only a direct connection
-  can finish such a transaction. So behind a pooler, a violated key is left to the PREPARE, which fires them again as
-  the connection's role. Any other failure there is final, since it may be the role's own check.
+  can finish such a transaction. So behind a pooler they are fired again, as the connection's role. If they fail at the
+  same place, the role is not the cause, and the PREPARE decides. Any other failure is the role's own check, and final.
+- **Timeouts.** A ``statement_timeout`` ends a wait for a lock with the same error as a slow statement. So such a wait
+  is ended just before it. ``apply`` may have raised that timeout, so it then runs once more with the whole
+  ``lock_timeout``.
 - **Duplicates.** The result of ``apply`` cannot be read while it is prepared, but locks can: they show whether the
   result that this process has in memory is the right one.
 """
@@ -58,9 +61,11 @@ _RESTORE_ROLE: Final = (
     "SET ROLE {role}; IF r IS NOT NULL THEN EXECUTE 'SET LOCAL ROLE ' || quote_ident(r); END IF; END {quote}"
 )
 _RESTORE_ROLE_IN_POOLER: Final = (
-    f"DO {{quote}} BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
-    "EXCEPTION WHEN foreign_key_violation OR unique_violation OR exclusion_violation THEN NULL; END; END IF; "
-    "END {quote}; SET ROLE {role}"
+    f"DO {{quote}} DECLARE a text; b text; BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
+    "EXCEPTION WHEN OTHERS THEN GET STACKED DIAGNOSTICS a = PG_EXCEPTION_CONTEXT; "
+    f"BEGIN SET ROLE {{role}}; {_FIRE}; "
+    "EXCEPTION WHEN OTHERS THEN GET STACKED DIAGNOSTICS b = PG_EXCEPTION_CONTEXT; END; "
+    "IF a IS DISTINCT FROM b THEN RAISE; END IF; END; END IF; END {quote}; SET ROLE {role}"
 )
 
 CONFLICTS: Final = {
