@@ -338,6 +338,38 @@ async def test_wait_for_an_actor_or_a_row_is_retryable_under_a_short_statement_t
 
 
 @each_driver
+async def test_apply_that_raises_the_statement_timeout_waits_for_a_lock_beyond_that_of_the_login(direct, driver):
+    def apply(cursor, operation):
+        cursor.execute("SET LOCAL statement_timeout = 0")
+        cursor.execute("SELECT pg_advisory_xact_lock(1)")
+        insert(cursor, operation)
+
+    direct.set_for_login("statement_timeout = '300ms'")
+    direct.sql("SELECT pg_advisory_lock(1)")
+    async with nodes(direct.connector(driver), apply, lock_timeout=HANG) as [node], anyio.create_task_group() as tasks:
+        tasks.start_soon(order, node, {ANN: 0})
+        await direct.wait_for(f"SELECT {BLOCKED} AND query_start < clock_timestamp() - interval '400ms'")
+        direct.sql("SELECT pg_advisory_unlock(1)")
+    assert keys_in(direct) == {"ann"}
+
+
+@each_driver
+async def test_slow_statement_runs_once_and_is_final_under_a_short_statement_timeout(site, driver):
+    calls = []
+
+    def apply(cursor, operation):
+        calls.append(operation)
+        cursor.execute("SELECT pg_sleep(60)")
+
+    site.set_for_login("statement_timeout = '300ms'")
+    async with nodes(site.connector(driver), apply) as [node]:
+        with pytest.raises(TransactionAborted) as caught:
+            await order(node, {ANN: 0})
+    assert not caught.value.retryable
+    assert len(calls) == 1
+
+
+@each_driver
 async def test_slow_apply_commits_if_pg_locks_is_revoked(direct, driver, caplog):
     def apply(cursor, operation):
         cursor.execute("SELECT pg_advisory_xact_lock(1)")

@@ -112,6 +112,7 @@ class Preparation:
         may_be_prepared: Whether it has come as far as PREPARE TRANSACTION.
         is_known: Whether this process has seen that the transaction is prepared, or has tried to prepare it.
         known_result: The result that it had then, if this process has computed it.
+        has_met_lock: Whether ``apply`` has waited for a lock until just before the ``statement_timeout``.
     """
 
     def __init__(self, name: str, lock: int, operations: Sequence[TransactionOperation], timeout: float) -> None:
@@ -120,7 +121,7 @@ class Preparation:
         self.operations = operations
         self.timeout = timeout
         self.wait = 0.0
-        self.is_last = self.has_lock = self.may_be_prepared = self.is_known = False
+        self.is_last = self.has_lock = self.may_be_prepared = self.is_known = self.has_met_lock = False
         self.known_result: str | None = None
         self._choice = Lock()  # taken by the thread before it prepares, or by the task when it leaves before that
 
@@ -137,8 +138,11 @@ class Preparation:
             return self._attempt(settings, waiters, connection)
         except Exception as error:
             # A migration has changed the columns of a statement that psycopg has prepared. A ROLLBACK discards that.
-            if routine_of(error) != "RevalidateCachedQuery":
+            is_stale = routine_of(error) == "RevalidateCachedQuery"
+            is_early = _is_lock_timeout(error) and self._row_wait(connection, settings) < settings.lock_timeout
+            if not (is_stale or is_early):
                 raise
+            self.has_met_lock |= is_early
         connection.runs_program = False
         connection.execute("ROLLBACK")
         return self._attempt(settings, waiters, connection)
@@ -149,7 +153,7 @@ class Preparation:
         if settings.has_socket:
             connection.guard.driver.socket.settimeout(min(max(self.timeout, SOCKET_TIMEOUT), _MAX_IDLE))
         try:
-            self.has_lock = self._begin(connection, settings.lock_timeout, waiters)
+            self.has_lock = self._begin(connection, settings, waiters)
         except Exception as error:
             if not sqlstate(error):
                 raise
@@ -168,15 +172,19 @@ class Preparation:
         self._prepare(connection, result)
         return TransactionVote.yes(result)
 
-    def _begin(self, connection: Connection, lock_timeout: float, waiters: Semaphore) -> bool:
+    def _row_wait(self, connection: Connection, settings: Settings) -> float:
+        """Return the seconds for which ``apply`` may wait for a lock."""
+        return settings.lock_timeout if self.has_met_lock else _capped(connection, settings.lock_timeout)
+
+    def _begin(self, connection: Connection, settings: Settings, waiters: Semaphore) -> bool:
         """Begin the transaction, and return whether it has the actor's lock."""
         if self.wait and waiters.acquire(blocking=False):
             try:
-                rows = connection.rows(self._opening(connection, lock_timeout, self.wait))
+                rows = connection.rows(self._opening(connection, settings, self.wait))
             finally:
                 waiters.release()
         else:
-            rows = connection.rows(self._opening(connection, lock_timeout, 0))
+            rows = connection.rows(self._opening(connection, settings, 0))
         if connection.isolation != "read committed":
             _, (is_handed_over,), *rows = rows
             if not is_handed_over:
@@ -190,10 +198,12 @@ class Preparation:
             connection.has_unsafe_pool.set()
         return True
 
-    def _opening(self, connection: Connection, lock_timeout: float, wait: float) -> str:
+    def _opening(self, connection: Connection, settings: Settings, wait: float) -> str:
         """Return the statements up to ``apply``. The lock is taken last, so that it is held for as few as possible."""
         lock = self.lock
-        begin = f"BEGIN ISOLATION LEVEL {connection.isolation} READ WRITE; {_limit(connection, wait or lock_timeout)}"
+        actor_wait = _capped(connection, wait or settings.lock_timeout)
+        row_wait = self._row_wait(connection, settings)
+        begin = f"BEGIN ISOLATION LEVEL {connection.isolation} READ WRITE; {_limit(actor_wait)}"
         take = f"FROM pg_advisory_xact_lock({lock})" if wait else f"WHERE pg_try_advisory_xact_lock({lock})"
         if connection.isolation != "read committed":
             first = f"SELECT pg_advisory_lock({lock})" if wait else f"SELECT pg_try_advisory_lock({lock})"
@@ -206,7 +216,7 @@ class Preparation:
             f"{begin}; SET LOCAL idle_in_transaction_session_timeout = {ceil(idle * 1_000)}; {_GUARD}; "
             f"INSERT INTO {connection.table} (name) SELECT '{self.name}' {take} RETURNING {is_fenced}, {is_unsafe}"
         )
-        return f"{opening}; {_limit(connection, lock_timeout)}" if 0 < wait < lock_timeout else opening
+        return f"{opening}; {_limit(row_wait)}" if actor_wait < row_wait else opening
 
     def _apply(self, settings: Settings, connection: Connection) -> str | None:
         """Call ``apply`` for each operation, and return the last result as JSON."""
@@ -271,11 +281,21 @@ class Preparation:
         return TransactionVote.no("the result of apply() was lost with the first vote", retryable=True)
 
 
-def _limit(connection: Connection, seconds: float) -> str:
-    """Return the statement that limits each wait for a lock."""
+def _capped(connection: Connection, seconds: float) -> float:
+    """Return a wait for a lock that ends before the connection's ``statement_timeout``."""
     if connection.statement_timeout:
-        seconds = min(seconds, connection.statement_timeout * _BEFORE_STATEMENT_TIMEOUT)
+        return min(seconds, connection.statement_timeout * _BEFORE_STATEMENT_TIMEOUT)
+    return seconds
+
+
+def _limit(seconds: float) -> str:
+    """Return the statement that limits each wait for a lock."""
     return f"SET LOCAL lock_timeout = {ceil(seconds * 1_000)}"
+
+
+def _is_lock_timeout(error: Exception) -> bool:
+    """Return whether ``lock_timeout`` has ended a wait. NOWAIT fails with the same code, from another routine."""
+    return sqlstate(error) == LOCK_NOT_AVAILABLE and routine_of(error) == "ProcessInterrupts"
 
 
 def _vote_after_wait(code: str) -> TransactionVote | None:
