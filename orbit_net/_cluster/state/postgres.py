@@ -177,8 +177,7 @@ class _Session:
         return rows
 
     def _check_policies(self) -> None:
-        [(may_read,)] = self._run((row_security.MAY_READ_POLICIES,))
-        hidden = row_security.hidden_among("orbit_actors", "orbit_format", may_read_policies=may_read)
+        hidden = row_security.choose_query(lambda sql: self._run((sql,)), "orbit_actors", "orbit_format")
         for _, *row in self._run((hidden,)):
             raise Unusable(f"{self._name}: {row_security.remedy(*row)}")
 

@@ -176,7 +176,12 @@ async def failure_to_open(user, form):
 
 
 @each_user
-async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_remedy_works(site, form):
+@pytest.mark.parametrize("may_read_policies", [True, False])
+async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_remedy_works(
+    site, form, may_read_policies
+):
+    if not may_read_policies:
+        site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
     async with running(form, site) as user:
         [key] = user.acknowledged
         site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
@@ -187,15 +192,6 @@ async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_re
         site.sql(re.search(r"row-level security hides all rows.* (CREATE POLICY .*\(true\))", str(error))[1])
         await user.check()
         assert await user.finds(key)
-
-
-@each_user
-async def test_role_that_may_not_read_the_policies_rejects_a_table_with_row_security(site, form):
-    async with running(form, site) as user:
-        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
-        site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
-        assert "GRANT SELECT ON pg_policy TO" in str(await failure_to_open(user, form))
-        site.sql(f"ALTER TABLE {user.table} DISABLE ROW LEVEL SECURITY; GRANT SELECT ON pg_policy TO PUBLIC")
 
 
 @each_user

@@ -63,6 +63,7 @@ def _has_committed(connection: Connection, condition: str) -> bool:
     query = f"SELECT 'found' FROM {connection.table} WHERE {condition} LIMIT 1"
     rows = connection.rows(f"{_OWN}; {query}; {connection.find_hidden}")
     if rows and rows[0][0] == "hidden":
+        connection.is_reusable = False  # its query may be blind to a new policy
         raise Outage(row_security.remedy(*rows[0][1:]))
     return bool(rows)
 

@@ -144,8 +144,7 @@ class Connection:
                 f"a privilege is missing: GRANT SELECT, INSERT, DELETE ON orbit_commits TO {self.role}"
             )
         table = f"{schema}.orbit_commits"
-        [(may_read,)] = self.rows(row_security.MAY_READ_POLICIES)
-        self.find_hidden = row_security.hidden_among(table, may_read_policies=may_read)
+        self.find_hidden = row_security.choose_query(self.rows, table)
         for _, *row in self.rows(self.find_hidden):
             raise ConfigurationError(row_security.remedy(*row))
         return table

@@ -44,7 +44,7 @@ _PRIVILEGES: Final = (
     "The first replica needs CREATE on the schema, and each needs SELECT, INSERT, UPDATE and DELETE on "
     "orbit_coordinators, orbit_slots and orbit_decisions"
 )
-_FIND_HIDDEN: Final = row_security.hidden_among(*schema.TABLES, may_read_policies=True)
+_FIND_HIDDEN: Final = row_security.hidden_among(*schema.TABLES)
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -98,8 +98,7 @@ class PostgresLog:
     def _connect(self) -> None:
         if self._connection is None:
             self._connection = self._backends.connect()
-            [(may_read,)] = self._transact((row_security.MAY_READ_POLICIES,))
-            self._find_hidden = row_security.hidden_among(*schema.TABLES, may_read_policies=may_read)
+            self._find_hidden = row_security.choose_query(lambda sql: self._transact((sql,)), *schema.TABLES)
             if self._has_claimed:
                 self._report_copy()
 
