@@ -1,6 +1,11 @@
 """Taking, storing, sending and restoring large snapshots without blocking the node."""
 
+import copy
 import json
+import os
+import pickle
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -79,6 +84,30 @@ def test_frozen_copy_on_write_dict_is_unaffected_by_later_writes(steps):
     assert (values, len(values)) == (expected, len(expected))
     for parts, then in frozen:
         assert {key: value for part in parts for key, value in part.items()} == then
+
+
+def test_pickled_copy_on_write_dict_finds_its_keys_in_another_process():
+    program = (
+        "import pickle, sys; from orbit_net.raft import KeyValueStore; store = KeyValueStore(); "
+        "store.values.update({str(number): number for number in range(100)}); pickle.dump(store, sys.stdout.buffer)"
+    )
+    environment = {**os.environ, "PYTHONHASHSEED": "20270104"}
+    pickled = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True).stdout
+    values = pickle.loads(pickled).values
+    assert [values.get(str(number)) for number in range(100)] == list(range(100))
+    values["0"] = 1
+    assert len(values) == 100
+
+
+def test_copy_of_a_copy_on_write_dict_has_its_own_keys_and_the_attributes_of_a_subclass():
+    class Versioned(CopyOnWriteDict):
+        pass
+
+    values = Versioned()
+    values["a"], values.version = 1, 7
+    other = copy.copy(values)
+    other["b"] = 2
+    assert (dict(values), dict(other), other.version) == ({"a": 1}, {"a": 1, "b": 2}, 7)
 
 
 def test_copy_on_write_dict_copies_one_small_partition_for_a_write_after_a_snapshot():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, MutableMapping
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from orbit_net._base.public import set_module
 
@@ -57,6 +57,17 @@ class CopyOnWriteDict(MutableMapping[K, V], Generic[K, V]):
 
     def __len__(self) -> int:
         return sum(map(len, self._parts))
+
+    def __setstate__(self, state: Any) -> None:
+        """Shard an unpickled dict again, because the hash of a string differs from one process to the next."""
+        attributes, slots = state if isinstance(state, tuple) else (state, None)
+        for name, value in {**(attributes or {}), **(slots or {})}.items():
+            object.__setattr__(self, name, value)
+        pickled = getattr(self, "_parts", ())  # a subclass may have left them out
+        CopyOnWriteDict.__init__(self)
+        for part in pickled:
+            for key, value in part.items():
+                self._parts[hash(key) % _PARTS][key] = value
 
     def __repr__(self) -> str:
         return f"<CopyOnWriteDict, {len(self)} keys>"
