@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from random import Random, SystemRandom
@@ -339,7 +340,9 @@ class Channel(compat.CallMaker, Openable):
         is_valid_setting = authority and authority.isascii() and authority.isprintable()  # a resolver's may not be
         if self.settings.authenticate is None or not is_valid_setting:
             return self.settings
-        return replace(self.settings, authority=authority)
+        settings = copy(self.settings)  # replace() would call the constructor, which a subclass may have changed
+        object.__setattr__(settings, "authority", authority)
+        return settings
 
     def _method_table(self, authority: str, content_type: bytes) -> MethodTable:
         make = MethodTable if self._web is None else self._web.method_table

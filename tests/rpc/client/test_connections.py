@@ -408,6 +408,20 @@ async def test_connection_is_closed_if_authentication_fails_or_hangs(error):
         await until(lambda: not (server.connections or connections_of(channel)))
 
 
+async def test_settings_with_a_constructor_of_their_own_can_authenticate():
+    class Preset(ChannelSettings):
+        def __init__(self, hook):
+            super().__init__(authenticate=hook)
+
+    async def authenticate(connection):
+        authenticated.append(connection)
+
+    authenticated = []
+    async with in_memory(channel_settings=Preset(authenticate)) as (_, channel, stub):
+        await stub.unary(b"x")
+        assert (len(authenticated), channel.settings.authority) == (1, None)
+
+
 def test_connect_backoff_grows_exponentially_from_1_to_120_seconds():
     policy = BackoffPolicy(jitter=0)
     delays = [policy.delay(failures, Random(1)) for failures in range(1, 15)]
