@@ -177,12 +177,17 @@ async def test_token_of_a_direct_connection_counts_on_no_other():
         assert deployment.service.calls[1].peer.identity is None
 
 
-async def test_only_a_direct_connection_has_the_identity_as_a_whole():
+async def test_connections_name_their_nodes_but_a_proxy_lends_that_to_no_call():
     async with deployed() as deployment:
         direct = await deployment.channel(A, target=deployment.target)
         assert [await status_as(claimed, direct) for claimed in (A, B)] == [Status.OK, Status.PERMISSION_DENIED]
         assert await status_as(B, await deployment.channel(B)) is Status.OK
-        assert {connection.peer.identity for connection in deployment.server.connections} == {A, None}
+        assert {connection.peer.identity for connection in deployment.server.connections} == {A, B}
+        stranger = await deployment.channel()
+        with Witness() as witness:
+            assert await status_as(B, stranger) is not Status.OK
+        assert deployment.service.calls[-1].peer.identity is None
+        assert {event.peer.identity for event in witness.of(CallEnded, side="server")} == {None}
 
 
 async def test_channels_of_one_subchannel_pool_share_a_connection_only_with_the_same_identity():
