@@ -334,4 +334,6 @@ async def test_result_that_is_not_json_and_a_read_get_a_no_vote_with_a_remedy(ba
             await order(node, {ANN: 1})
         with pytest.raises(TransactionAborted, match="return the value from apply"):
             await node.coordinator.snapshot([ANN])
+        with pytest.raises(TransactionRefused, match="has its data in a database"):
+            node.state(ANN)
         assert await bank.balances() == {"ann": 100, "bob": 100}
