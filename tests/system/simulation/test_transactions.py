@@ -5,8 +5,10 @@ import re
 import pytest
 
 from orbit_net.errors import TransactionAborted
-from orbit_net.transactions import TransactionConfig
+from orbit_net.transactions import TransactionConfig, TransactionCoordinator
+from support.mutation import mutate
 from support.simulation import InvariantViolation
+from support.simulation.network import Conditions
 from support.simulation.runs import assert_detected, assert_deterministic
 from support.simulation.transactions.bank import Bank
 from support.simulation.transactions.bugs import BUGS
@@ -72,6 +74,41 @@ def test_transactions_that_expire_while_the_coordinator_is_paused_abort():
         here.host.pause(100)
         bank.world.run(130.0)
     assert ends == [TransactionAborted, TransactionAborted]
+
+
+def pause_at_each_step():
+    """Pause a coordinator beyond all timeouts, at each turn of a transfer. Return how many of these commit."""
+    variant = Variant(
+        nodes=2, accounts=1, pace=NEVER, trouble=NEVER, network=Conditions(loss=0, repeat=0, spread=0.003)
+    )
+    committed = turns = 0
+    while True:
+        turns += 1
+        with Bank(1, variant) as bank:
+            bank.world.run(1.0)
+            here, _ = bank.members.values()
+            here.host.spawn(bank.clients.run, here, bank.clients.transfer)
+            bank.world.run(turns=turns)
+            if bank.clients.committed:
+                return committed
+            here.host.pause(100)
+            bank.world.run(130.0)
+            bank.clients.check()
+            committed += bank.clients.committed
+
+
+@pytest.mark.slow
+def test_caller_learns_the_outcome_after_a_pause_at_any_step():
+    assert pause_at_each_step() > 0
+
+
+@pytest.mark.slow
+def test_pause_at_each_step_finds_a_caller_that_does_not_wait_for_the_decision(monkeypatch):
+    """Random faults find this bug in only one of several hundred seeds: the pause must begin during one sync."""
+    timeout = 'self._abort_if_undecided(transaction_id, "the transaction timed out")'
+    mutate(monkeypatch, TransactionCoordinator, "_commit", timeout, "return waiter")
+    with pytest.raises(InvariantViolation, match="does not know how"):
+        pause_at_each_step()
 
 
 @pytest.mark.slow

@@ -161,13 +161,6 @@ BUGS = {
     "the owner is not told when the log fails": Bug(
         TransactionCoordinator, "_on_log_failed", "self._end(", "(", seed=8
     ),
-    "who stood still does not know how it ended": Bug(
-        TransactionCoordinator,
-        "_commit",
-        'self._abort_if_undecided(transaction_id, "the transaction timed out")',
-        "return waiter",
-        seed=593,
-    ),
     "an answer is lost on its way to the core": Bug(
         TransactionCoordinator,
         "_on_delivered",
