@@ -136,6 +136,10 @@ def _relative(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per:
     return cell
 
 
+def _lone_latency(samples: Samples, peer: str) -> str:
+    return _medians([[1_000 / rate for rate in samples[peer]["one"]["rate"]]], _figure, " ms")
+
+
 def _durable_share(samples: Samples, peer: str) -> str:
     bare, stateless, durable = (samples[peer][work]["rate"] for work in ("bare", "stateless", "durable"))
     return _ratios((durable, list(map(min, bare, stateless))))
@@ -599,7 +603,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         64 callers pay into the same one.
 
         Every program syncs each vote, decision and commit to disk before it sends or acknowledges it, with group
-        commit. The caller waits for both acknowledgements. The balances are checked after each sample.
+        commit. The caller waits for both acknowledgements, so a lone transaction takes five syncs, of which three are
+        in sequence. The balances are checked after each sample.
 
         - *grpcio* is a plain two-phase commit on `grpc.aio`, with protobuf in C. It has locks and timeouts, but no
           recovery, resending, detection of duplicates or checkpoints.
@@ -607,7 +612,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - *own resolver* has only `resolve_node` and `resolve_addressable`, and sets `batch_messages=True`.""",
         {title: _relative(work, ["total_us"]) for title, work in _TRANSFERS.items()}
         | {"1 caller, coordinator/participants": _relative("one")}
-        | {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _TRANSFERS.items()},
+        | {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _TRANSFERS.items()}
+        | {"1 caller, mean latency": _lone_latency},
     ),
     "postgres": (
         "Transactions between PostgreSQL databases",
@@ -621,7 +627,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - *shared log* has that log in the first database, and one replica.
         - *two replicas* adds an idle one, so the actors are prepared one by one.""",
         {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _DATABASES.items()}
-        | {f"{title}, CPU": _relative(work, ["total_us"]) for title, work in _DATABASES.items()},
+        | {f"{title}, CPU": _relative(work, ["total_us"]) for title, work in _DATABASES.items()}
+        | {"1 caller, mean latency": _lone_latency},
     ),
 }
 """By section: the title, the text and the columns."""
