@@ -4,6 +4,7 @@ import logging
 import re
 from contextlib import suppress
 from decimal import Decimal
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -268,6 +269,41 @@ async def test_deferred_trigger_may_write_a_row_before_the_one_that_it_refers_to
     assert site.sql("SELECT count(*) FROM notes") == [[1]]
 
 
+@each_driver
+async def test_trigger_on_a_row_that_a_deferred_trigger_writes_runs_after_that_trigger(site, driver):
+    site.sql(LEDGER)
+    site.sql("""
+        CREATE TABLE totals (booking text, amount bigint);
+        GRANT ALL ON totals TO PUBLIC;
+        CREATE OR REPLACE FUNCTION balanced() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO totals SELECT NEW.booking, sum(amount) FROM lines WHERE booking = NEW.booking;
+            RETURN NULL;
+        END $$
+    """)
+    site.login = "monday"
+    async with nodes(site.connector(driver), book) as [node]:
+        await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
+        await site.settled()
+    assert site.sql("SELECT amount FROM totals") == [[0], [0]]
+
+
+@each_driver
+async def test_deferred_trigger_may_outlast_the_statement_timeout_as_in_a_commit(site, driver):
+    site.sql(LEDGER)
+    site.sql("""
+        CREATE OR REPLACE FUNCTION post() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            PERFORM pg_sleep(0.4);
+            RETURN NULL;
+        END $$
+    """)
+    site.login = "monday"
+    site.set_for_login("statement_timeout = '300ms'")
+    async with nodes(site.connector(driver), book) as [node]:
+        await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
+        await site.settled()
+    assert site.sql("SELECT amount FROM invoices") == [[30]]
+
+
 # --- maintenance -------------------------------------------------------------------------------------
 
 
@@ -311,6 +347,21 @@ async def test_connection_of_psycopg_that_is_set_read_write_is_exempt_from_a_rea
     assert keys_in(site) == {"ann"}
 
 
+async def test_connection_of_psycopg_may_wrap_its_cursors(site):
+    def connect():
+        def cursor(*args, **options):
+            plain = plain_cursor(*args, **options)
+            return SimpleNamespace(execute=plain.execute, fetchall=plain.fetchall, close=plain.close)
+
+        connection = site.connector("psycopg")()
+        plain_cursor, connection.cursor = connection.cursor, cursor
+        return connection
+
+    async with nodes(connect, insert) as [node]:
+        await order(node, {ANN: 0})
+    assert keys_in(site) == {"ann"}
+
+
 async def test_connection_that_loads_floats_as_decimals_works_with_a_statement_timeout(site):
     def connect():
         connection = site.connector("pg8000")()
@@ -341,7 +392,10 @@ async def test_wait_for_an_actor_or_a_row_is_retryable_under_a_short_statement_t
 async def test_apply_that_raises_the_statement_timeout_waits_for_a_lock_beyond_that_of_the_login(direct, driver):
     def apply(cursor, operation):
         cursor.execute("SET LOCAL statement_timeout = 0")
-        cursor.execute("SELECT pg_advisory_xact_lock(1)")
+        try:
+            cursor.execute("SELECT pg_advisory_xact_lock(1)")
+        except Exception as error:
+            raise RuntimeError("the account is busy") from error
         insert(cursor, operation)
 
     direct.set_for_login("statement_timeout = '300ms'")
@@ -354,19 +408,19 @@ async def test_apply_that_raises_the_statement_timeout_waits_for_a_lock_beyond_t
 
 
 @each_driver
-async def test_slow_statement_runs_once_and_is_final_under_a_short_statement_timeout(site, driver):
+async def test_slow_statement_is_repeated_with_its_original_data_and_then_final(site, driver):
     calls = []
 
     def apply(cursor, operation):
-        calls.append(operation)
+        calls.append(operation.operation_data.pop("seconds"))
         cursor.execute("SELECT pg_sleep(60)")
 
     site.set_for_login("statement_timeout = '300ms'")
     async with nodes(site.connector(driver), apply) as [node]:
         with pytest.raises(TransactionAborted) as caught:
-            await order(node, {ANN: 0})
+            await order(node, {ANN: {"seconds": 60}})
     assert not caught.value.retryable
-    assert len(calls) == 1
+    assert calls == [60, 60]
 
 
 @each_driver

@@ -14,7 +14,7 @@ from orbit_net._base.aio.thread_pool import Job, ThreadPool
 from orbit_net._base.aio.threads import run_cleanup
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.postgres.errors import CANCELLED, CONSTRAINT, LOCK_NOT_AVAILABLE, constraint_of, sqlstate
+from orbit_net._cluster.postgres.errors import CONSTRAINT, constraint_of, sqlstate
 from orbit_net._cluster.transactions.core.messages import StateKind, TransactionState, TransactionVote, VoteKind
 from orbit_net._cluster.transactions.core.read import is_read
 from orbit_net._cluster.transactions.core.refusals import as_refusal
@@ -196,8 +196,6 @@ class Database:
         code = sqlstate(error)
         if code in CONFLICTS:
             return conflict(code)
-        if code == CANCELLED and preparation.has_met_lock:
-            return conflict(LOCK_NOT_AVAILABLE)
         if code.startswith(CONSTRAINT):
             cause = f"{constraint_of(error)}, SQLSTATE {code}".removeprefix(", ")
             return TransactionVote.no(f"a constraint forbids the change ({cause})")

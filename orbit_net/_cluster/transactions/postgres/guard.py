@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._cluster.postgres.drivers import has_ended, is_psycopg, rows_of
@@ -63,7 +64,11 @@ class Guard:
     def own_cursor(self) -> Any:
         """Return a new cursor without the guard, whose rows are sequences."""
         if hasattr(self.driver, "row_factory"):
-            return self._plain_cursor(row_factory=lambda cursor: tuple)
+            cursor = self._plain_cursor(row_factory=lambda cursor: tuple)
+            if hasattr(cursor, "pgresult"):
+                return cursor
+            # A program's wrapper of the cursor has only the methods that the program needs.
+            return import_module("psycopg").Cursor(self.driver, row_factory=lambda cursor: tuple)
         return self._plain_cursor()
 
     def check(self) -> None:

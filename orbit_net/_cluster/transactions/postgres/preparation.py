@@ -5,15 +5,15 @@
 - **Guards.** A COMMIT in ``apply`` evaluates a cursor ``WITH HOLD``, and so fails. Closing that cursor fails if the
   transaction has failed or ended, where PREPARE TRANSACTION alone would report no error. :mod:`.guard` stops the
   statements that follow a ROLLBACK.
-- **Roles.** The transaction is prepared as the connection's role, so that any process can finish it. Preparing fires
-  the deferred triggers, which before PostgreSQL 18 run as the role that is current then. So if ``apply`` has set
-  another role, they are fired first. That also ends the deferral for the rows that they write. If they fail for it,
-  the transaction is prepared as the role of ``apply``, exactly as a COMMIT would check it. Only a direct connection
-  can finish such a transaction. So behind a pooler they are fired again, as the connection's role. If they fail at the
-  same place, the role is not the cause, and the PREPARE decides. Any other failure is the role's own check, and final.
-- **Timeouts.** A ``statement_timeout`` ends a wait for a lock with the same error as a slow statement. So such a wait
-  is ended just before it. ``apply`` may have raised that timeout, so it then runs once more with the whole
-  ``lock_timeout``.
+- **Roles.** The transaction is prepared as the connection's role, so that any process can finish it. But preparing
+  fires the deferred triggers, which before PostgreSQL 18 run as the role that is current then. So in a database that
+  has such triggers, a direct connection prepares as the role of ``apply``, exactly as a COMMIT would. No connection of
+  a pooler could finish that transaction, so there the triggers are fired first. That also ends the deferral for the
+  rows that they write. So it counts only if they write to no table with deferrable constraints. Otherwise it is
+  undone, and they run as the connection's role.
+- **Timeouts.** A ``statement_timeout`` ends a wait for a lock with the same error as a slow statement. So the wait for
+  the actor ends just before it. ``apply`` may raise that timeout, so its own waits are not shortened at first. After a
+  cancelled statement it runs once more, with waits that end in time to show a conflict.
 - **Duplicates.** The result of ``apply`` cannot be read while it is prepared, but locks can: they show whether the
   result that this process has in memory is the right one.
 """
@@ -54,18 +54,25 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.postgres.session import Connection
 
 _GUARD: Final = "DECLARE orbit_guard CURSOR WITH HOLD FOR SELECT current_setting('apply() must not commit')"
-_FIRE: Final = "SET CONSTRAINTS ALL IMMEDIATE"
+_HAS_TRIGGERS: Final = "EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgdeferrable AND NOT tgisinternal)"
+"""Leaves out the triggers of foreign keys, which always run as the owner of their table."""
+_DEFERRABLE_WRITES: Final = (
+    "(SELECT sum(pg_stat_get_xact_tuples_inserted(tgrelid) + pg_stat_get_xact_tuples_updated(tgrelid) "
+    "+ pg_stat_get_xact_tuples_deleted(tgrelid)) FROM pg_catalog.pg_trigger WHERE tgdeferrable)"
+)
+"""A counter that grows with each write to a table with deferrable constraints, also if that is rolled back."""
 _RESTORE_ROLE: Final = (
-    f"DO {{quote}} DECLARE r text; BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
-    "EXCEPTION WHEN OTHERS THEN r := current_user; END; END IF; "
-    "SET ROLE {role}; IF r IS NOT NULL THEN EXECUTE 'SET LOCAL ROLE ' || quote_ident(r); END IF; END {quote}"
+    "DO {quote} DECLARE r text := current_user; BEGIN SET ROLE {role}; "
+    f"IF r <> {{literal}} THEN IF {_HAS_TRIGGERS} THEN EXECUTE 'SET LOCAL ROLE ' || quote_ident(r); "
+    "END IF; END IF; END {quote}"
 )
 _RESTORE_ROLE_IN_POOLER: Final = (
-    f"DO {{quote}} DECLARE a text; b text; BEGIN IF current_user <> {{literal}} THEN BEGIN {_FIRE}; "
-    "EXCEPTION WHEN OTHERS THEN GET STACKED DIAGNOSTICS a = PG_EXCEPTION_CONTEXT; "
-    f"BEGIN SET ROLE {{role}}; {_FIRE}; "
-    "EXCEPTION WHEN OTHERS THEN GET STACKED DIAGNOSTICS b = PG_EXCEPTION_CONTEXT; END; "
-    "IF a IS DISTINCT FROM b THEN RAISE; END IF; END; END IF; END {quote}; SET ROLE {role}"
+    "SET LOCAL statement_timeout = 0; "  # it does not apply to the triggers of a COMMIT either
+    f"DO {{quote}} DECLARE n numeric; BEGIN IF current_user <> {{literal}} THEN IF {_HAS_TRIGGERS} THEN "
+    f"n := {_DEFERRABLE_WRITES}; "
+    f"BEGIN SET CONSTRAINTS ALL IMMEDIATE; IF n <> {_DEFERRABLE_WRITES} THEN RAISE 'undo'; END IF; "
+    f"EXCEPTION WHEN OTHERS THEN IF n = {_DEFERRABLE_WRITES} THEN RAISE; END IF; END; "
+    "END IF; END IF; END {quote}; SET ROLE {role}"
 )
 
 CONFLICTS: Final = {
@@ -112,7 +119,6 @@ class Preparation:
         may_be_prepared: Whether it has come as far as PREPARE TRANSACTION.
         is_known: Whether this process has seen that the transaction is prepared, or has tried to prepare it.
         known_result: The result that it had then, if this process has computed it.
-        has_met_lock: Whether ``apply`` has waited for a lock until just before the ``statement_timeout``.
     """
 
     def __init__(self, name: str, lock: int, operations: Sequence[TransactionOperation], timeout: float) -> None:
@@ -121,7 +127,8 @@ class Preparation:
         self.operations = operations
         self.timeout = timeout
         self.wait = 0.0
-        self.is_last = self.has_lock = self.may_be_prepared = self.is_known = self.has_met_lock = False
+        self.is_last = self.has_lock = self.may_be_prepared = self.is_known = False
+        self._has_applied = self._was_cancelled = False
         self.known_result: str | None = None
         self._choice = Lock()  # taken by the thread before it prepares, or by the task when it leaves before that
 
@@ -139,10 +146,15 @@ class Preparation:
         except Exception as error:
             # A migration has changed the columns of a statement that psycopg has prepared. A ROLLBACK discards that.
             is_stale = routine_of(error) == "RevalidateCachedQuery"
-            is_early = _is_lock_timeout(error) and self._row_wait(connection, settings) < settings.lock_timeout
-            if not (is_stale or is_early):
+            may_have_waited = (
+                sqlstate(error) == CANCELLED
+                and connection.runs_program
+                and not self.may_be_prepared
+                and _capped(connection, settings.lock_timeout) < self._row_wait(connection, settings)
+            )
+            if not (is_stale or may_have_waited):
                 raise
-            self.has_met_lock |= is_early
+            self._was_cancelled |= may_have_waited
         connection.runs_program = False
         connection.execute("ROLLBACK")
         return self._attempt(settings, waiters, connection)
@@ -174,7 +186,7 @@ class Preparation:
 
     def _row_wait(self, connection: Connection, settings: Settings) -> float:
         """Return the seconds for which ``apply`` may wait for a lock."""
-        return settings.lock_timeout if self.has_met_lock else _capped(connection, settings.lock_timeout)
+        return _capped(connection, settings.lock_timeout) if self._was_cancelled else settings.lock_timeout
 
     def _begin(self, connection: Connection, settings: Settings, waiters: Semaphore) -> bool:
         """Begin the transaction, and return whether it has the actor's lock."""
@@ -222,8 +234,10 @@ class Preparation:
         """Call ``apply`` for each operation, and return the last result as JSON."""
         guard, last = connection.guard, None
         guard.is_applying, guard.was_closed = True, False
+        operations = map(_unchanged, self.operations) if self._has_applied else self.operations
+        self._has_applied = True
         try:
-            for operation in self.operations:
+            for operation in operations:
                 result = completed("apply", settings.apply(guard.cursor(), operation))
                 if result is not None and not isinstance(result, GuardedCursor):  # as from a lambda with execute()
                     last = _json_of(result)
@@ -293,9 +307,10 @@ def _limit(seconds: float) -> str:
     return f"SET LOCAL lock_timeout = {ceil(seconds * 1_000)}"
 
 
-def _is_lock_timeout(error: Exception) -> bool:
-    """Return whether ``lock_timeout`` has ended a wait. NOWAIT fails with the same code, from another routine."""
-    return sqlstate(error) == LOCK_NOT_AVAILABLE and routine_of(error) == "ProcessInterrupts"
+def _unchanged(operation: TransactionOperation) -> TransactionOperation:
+    """Return an operation as it has arrived: an earlier run of ``apply`` may have edited its data."""
+    names = operation.operation_id, operation.target_actor, operation.operation_type
+    return operation.from_json(*names, operation.data_text, operation.compensation_text)
 
 
 def _vote_after_wait(code: str) -> TransactionVote | None:

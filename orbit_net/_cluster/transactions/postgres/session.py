@@ -30,8 +30,9 @@ _TRIGGERS_NEED_ROLE: Final = """
     SELECT quote_literal(current_user) WHERE current_setting('server_version_num')::int < 180000
         AND CASE WHEN to_regproc('plpgsql_inline_handler') IS NOT NULL
             THEN has_language_privilege('public', 'plpgsql', 'USAGE') END
+        AND has_table_privilege('public', 'pg_catalog.pg_trigger', 'SELECT')
 """
-"""Has a row if a deferred trigger runs as the role that is current when it fires, and any role may use a DO block."""
+"""Has a row if a deferred trigger runs as the role that is current when it fires, and any role may look for one."""
 _NOT_CREATED: Final = (NOT_PERMITTED, "3F000")
 """SQLSTATE codes: no privilege, and no schema in the search path."""
 
@@ -51,7 +52,7 @@ class Connection:
     Attributes:
         table: The qualified name of ``orbit_commits``, since ``apply`` may change the search path.
         role: The quoted name of the role. Only the role that has prepared a transaction can finish it.
-        role_literal: That name as a string, if deferred triggers must be fired before the role is restored.
+        role_literal: That name as a string, if the role that is current at the end matters to deferred triggers.
         isolation: The level that a transaction of the program would have on this connection.
         statement_timeout: That setting in seconds, or 0.
         synchronous: The statements that make the current transaction wait for the standby.
@@ -106,7 +107,8 @@ class Connection:
             raise Outage(read_only.FENCED)
         self.table = self._find_table(is_fenced=is_fenced)
         if is_for_apply:
-            [(self.role_literal,)] = self.rows(_TRIGGERS_NEED_ROLE) or [("",)]
+            counts = "" if self.is_direct else " AND current_setting('track_counts')::bool"  # of the triggers' writes
+            [(self.role_literal,)] = self.rows(_TRIGGERS_NEED_ROLE + counts) or [("",)]
         if is_for_apply and self.is_direct:
             # This also stops a write that is sent in one text with a ROLLBACK.
             self.execute("SET default_transaction_read_only = on")
