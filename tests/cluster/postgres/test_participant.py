@@ -247,6 +247,35 @@ async def test_rows_that_a_deferred_trigger_writes_keep_their_deferred_constrain
     assert [tenant for _, tenant in tenants] == ["app", "monday", "app", "monday"]
 
 
+async def test_decisions_for_the_role_of_apply_do_not_each_cause_an_error_in_the_database(direct):
+    def connect():
+        def cursor(*args, **options):
+            def execute(*statement):
+                try:
+                    return plain_execute(*statement)
+                except Exception as error:
+                    errors.append(error)
+                    raise
+
+            plain = plain_cursor(*args, **options)
+            plain_execute, plain.execute = plain.execute, execute
+            return plain
+
+        connection = direct.connector("pg8000")()
+        plain_cursor, connection.cursor = connection.cursor, cursor
+        return connection
+
+    errors = []
+    direct.sql(LEDGER)
+    direct.login = "monday"
+    async with nodes(connect, book) as [node]:
+        for _ in range(10):
+            await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
+        await direct.settled()
+    assert direct.sql("SELECT count(*) FROM invoices") == [[10]]
+    assert 1 <= len(errors) <= 4  # one for each connection that decides
+
+
 @each_driver
 async def test_deferred_trigger_may_write_a_row_before_the_one_that_it_refers_to(site, driver):
     site.sql(LEDGER)

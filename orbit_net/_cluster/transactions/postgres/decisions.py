@@ -107,14 +107,16 @@ def finish(connection: Connection, name: str, *, commit: bool) -> bool:
 
 def _execute_as_owner(connection: Connection, statement: str, name: str) -> bool:
     """Finish a transaction, if necessary as the role that has prepared it. Return whether the wait was completed."""
-    try:
-        return connection.execute_confirmed(statement)
-    except Exception as error:
-        if sqlstate(error) != NOT_PERMITTED:
-            raise
+    if not connection.was_denied:
+        try:
+            return connection.execute_confirmed(statement)
+        except Exception as error:
+            if sqlstate(error) != NOT_PERMITTED:
+                raise
+        connection.was_denied = True
     owner = "quote_ident(owner), quote_ident(session_user), pg_has_role(session_user, owner, 'MEMBER')"
     found = connection.rows(f"SELECT {owner} {_PREPARED} AND gid = '{name}'")
-    if not found:  # another process has finished it, so this fails as for any such name
+    if not found or found[0][0] == connection.role:  # one that another process has finished fails as any unknown name
         return connection.execute_confirmed(statement)
     [(owner, login, is_member)] = found
     if not (is_member and connection.is_direct and _switch_role(connection, owner)):

@@ -61,6 +61,8 @@ class Connection:
         is_direct: Whether the peer is the backend itself. A pooler would pass a session's settings on to others.
         has_unsafe_pool: Set for all connections of the participant once a server connection of its pooler has shown
             settings with which COMMIT PREPARED may not wait for the standby.
+        was_denied: Whether it has met a transaction of another role. It then looks each owner up first, because
+            PostgreSQL logs an error for each denial.
         runs_program: Whether an error may be caused by the program's SQL, and not only by the participant's own.
     """
 
@@ -79,7 +81,7 @@ class Connection:
         self.table = self.role = self.role_literal = self.isolation = self.synchronous = self.fence_check = ""
         self.find_hidden = ""
         self.statement_timeout = 0.0
-        self.is_direct = self.runs_program = False
+        self.is_direct = self.was_denied = self.runs_program = False
         self.is_reusable = self.may_list_locks = True
         self._cursor = self.guard.own_cursor()
         self._comment = backends.comment_for(self.tag)
