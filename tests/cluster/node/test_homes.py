@@ -296,6 +296,7 @@ async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node
     monkeypatch.setattr("orbit_net._cluster.node.features.homes_service._DRAIN", 0.05)
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
+        await nodes.balances("a")  # waits until each node has recorded the other's log
         operations = [TransactionOperation("1", purse("stuck"), "change", 1)]
         await nodes["b"].transactions.participants.prepare(purse("stuck"), TransactionId.new(NodeId("x")), operations)
         assert await nodes.cli(command, "a") != 0

@@ -106,7 +106,7 @@ async def test_running_replica_reports_a_copied_log_once_and_goes_on(url, databa
         [message] = [each for each in caplog.messages if "is a copy" in each]
         assert message.startswith("no further replica can start")
         database.run(guide_sql("SET origin"))
-        assert await shop.state(await shop.start()) is StateKind.COMMITTED
+        await shop.reports(StateKind.COMMITTED, await shop.start())
 
 
 @pytest.mark.release
