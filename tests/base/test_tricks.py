@@ -41,8 +41,9 @@ DISTRIBUTIONS = {
     "prometheus_client": "prometheus-client",
     "ruamel": "ruamel.yaml",
 }
-PROVIDED = {"_typeshed", "grpc", "js", "orbit_net", "pyodide", "pytest", "typing_extensions"}
-"""Modules that the type checker, the browser or pytest provides, and ``grpc``, which ``grpcio-which`` reports on."""
+PROVIDED = {"_typeshed", "grpc", "js", "orbit_net", "psycopg", "pyodide", "pytest", "typing_extensions"}
+"""Modules that the type checker, the browser or pytest provides; ``grpc``, which ``grpcio-which`` reports on; and
+``psycopg``, which is imported only for a connection that the program has opened with it."""
 
 
 @cache
