@@ -20,13 +20,16 @@ from orbit_net.client import (
     OutlierDetection,
     WeightedRoundRobin,
 )
+from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.load import LoadMetrics, OrcaService
+from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork
+from orbit_net.transactions import ParticipantRegistry, TransactionNode, TransactionService, TransactionVote
 from support.cluster import cluster, owned_by
 from support.delays import retrying
 from support.echo import Echo, EchoStub, RawCodec, running
@@ -227,6 +230,42 @@ async def _vote_in_doubt():
             )
 
 
+class NeverCommits:
+    """A participant that votes YES, and then fails each commit."""
+
+    async def prepare(self, transaction_id, operations, timeout):
+        return TransactionVote.yes()
+
+    async def commit(self, transaction_id):
+        raise OSError("the disk is full")
+
+    async def abort(self, transaction_id, reason):
+        pass
+
+    async def get_transaction_state(self, transaction_id):
+        return None
+
+
+async def _unfinished_commit():
+    """Keep a commit unfinished, so that every scrape sees one."""
+    registry = ParticipantRegistry()
+    registry.add(account("stuck"), NeverCommits())
+    async with (
+        bank("decider", "stuck", hang=None) as nodes,
+        Server([TransactionService(NodeId("stuck"), registry)]) as server,
+    ):
+        nodes.wires.serve("stuck:1", server.serve_stream)
+        while not nodes.nodes["decider"].coordinator.unfinished:
+            await _attempt(transfer, nodes.nodes["decider"], account("decider"), account("stuck"), 1)
+        await anyio.sleep_forever()
+
+
+async def _replica(url):
+    """Keep a replica open on a shared log."""
+    async with TransactionNode(NodeId("replica"), StaticNodeResolver([]), shared_log=url):
+        await anyio.sleep_forever()
+
+
 async def _raft():
     config = replace(CONFIG, snapshot_threshold=10)
     async with raft(config=config) as members:
@@ -240,8 +279,8 @@ async def _raft():
             await anyio.sleep(_PAUSE)
 
 
-async def go_on():
-    """Run all workloads until cancelled."""
+async def go_on(url):
+    """Run all workloads until cancelled. ``url`` names a PostgreSQL database."""
     async with anyio.create_task_group() as tasks:
         for part in (
             _calls,
@@ -256,6 +295,8 @@ async def go_on():
             _nodes,
             _transactions,
             _vote_in_doubt,
+            _unfinished_commit,
+            partial(_replica, url),
             _raft,
         ):
             tasks.start_soon(part)

@@ -11,6 +11,7 @@ from orbit_net.telemetry.prometheus import metrics_server
 from support.echo import running
 from support.etcd_server import free_ports
 from support.metrics_workload import go_on
+from support.postgres_server import postgres
 from support.prometheus_server import eventually, needs_prometheus, prometheus
 from support.promql import read_rules
 from support.timeouts import HANG
@@ -64,13 +65,19 @@ def queries():
     }
 
 
+@pytest.fixture
+def url():
+    with postgres(fsync="off") as server:
+        yield server.url("postgres")
+
+
 @pytest.mark.stress
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])  # what is exported does not depend on the loop
-async def test_every_dashboard_panel_and_alert_query_returns_data_from_prometheus(tmp_path):
+async def test_every_dashboard_panel_and_alert_query_returns_data_from_prometheus(tmp_path, url):
     """Each query of each dashboard, and of each rule, has an answer before long."""
     left = queries() | questions()
     async with metrics_server("127.0.0.1:0") as page, anyio.create_task_group() as tasks:
-        tasks.start_soon(go_on)
+        tasks.start_soon(go_on, url)
         with prometheus(tmp_path, free_ports(1)[0], list(page.addresses), [ALERTS], interval=INTERVAL) as server:
             with anyio.move_on_after(HANG):
                 while any(not _is_empty(name) for name in left):
