@@ -11,7 +11,7 @@ that still has its tag. There are two kinds of marks:
 - The state store and the shared log take a shared advisory lock. Without a pooler, a backend holds it for its whole
   session, so even an idle backend is found. Behind a pooler, a backend serves many clients in turn. It then holds the
   lock only during a transaction, and is found only if it is stuck in one.
-- The participant ends its statements with a comment. A lock would pass from the backend to the prepared transaction,
+- The participant adds a comment to its statements. A lock would pass from the backend to the prepared transaction,
   and COMMIT PREPARED can follow no statement that takes one. Behind a pooler, an idle backend is left alone.
 """
 
@@ -34,13 +34,15 @@ if TYPE_CHECKING:
 LOCK_CLASS: Final = int.from_bytes(b"Orbc")
 """The first key of those locks. The second is the tag."""
 _COMMENT: Final = "-- orbit_net connection "
+_VISIBLE_BYTES: Final = 1_023
+"""How much of a text ``pg_stat_activity`` shows by default."""
 
 BY_LOCK: Final = f"""
     SELECT pid, objid::bigint AS tag FROM pg_locks
     WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objsubid = 2
 """
 BY_COMMENT: Final = f"""
-    SELECT pid, substring(query FROM '{_COMMENT}([0-9]{{1,10}})$')::bigint AS tag FROM pg_stat_activity
+    SELECT pid, substring(query FROM '{_COMMENT}([0-9]{{1,10}})')::bigint AS tag FROM pg_stat_activity
 """
 BY_COMMENT_IN_POOLER: Final = f"{BY_COMMENT} WHERE state <> 'idle'"
 _LEFT: Final = """
@@ -61,9 +63,10 @@ def new_tag() -> int:
     return randbits(31)
 
 
-def comment_for(tag: int) -> str:
-    """Return the end of each statement of a connection. PostgreSQL shows only the first 1,023 bytes of a text."""
-    return f" {_COMMENT}{tag}"
+def commented(statements: str, tag: int) -> str:
+    """Return statements with their connection's comment. It comes last, unless PostgreSQL would cut it off there."""
+    text = f"{statements} {_COMMENT}{tag}"
+    return text if len(text.encode()) <= _VISIBLE_BYTES else f"{_COMMENT}{tag}\n{statements}"
 
 
 class Abandoned:

@@ -84,7 +84,6 @@ class Connection:
         self.is_direct = self.was_denied = self.runs_program = False
         self.is_reusable = self.may_list_locks = True
         self._cursor = self.guard.own_cursor()
-        self._comment = backends.comment_for(self.tag)
         self._notices: standby.Notices
 
     def set_up(self, abandoned: backends.Abandoned, *, is_for_apply: bool) -> None:
@@ -166,17 +165,17 @@ class Connection:
 
     def execute(self, statements: str) -> None:
         """Run statements without parameters, in one round trip."""
-        self._cursor.execute(statements + self._comment)
+        self._cursor.execute(backends.commented(statements, self.tag))
 
     def execute_confirmed(self, statements: str) -> bool:
         """Run statements that end in a wait for the standby. Return False if that wait was cancelled."""
         self._notices.clear()
-        self._cursor.execute(statements + self._comment)
+        self._cursor.execute(backends.commented(statements, self.tag))
         return not standby.was_cancelled(self._notices)
 
     def rows(self, statements: str) -> list[tuple[Any, ...]]:
         """Run statements without parameters in one round trip, and return the rows of all. One must be a query."""
-        return drivers.rows_of(self._cursor, statements + self._comment)
+        return drivers.rows_of(self._cursor, backends.commented(statements, self.tag))
 
     def close(self) -> None:
         """Close the connection. Never raises."""
