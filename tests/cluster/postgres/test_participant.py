@@ -273,7 +273,9 @@ async def test_decisions_for_the_role_of_apply_do_not_each_cause_an_error_in_the
             await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
         await direct.settled()
     assert direct.sql("SELECT count(*) FROM invoices") == [[10]]
-    assert 1 <= len(errors) <= 4  # one for each connection that decides
+    [[version]] = direct.sql("SHOW server_version_num")
+    # One for each connection that decides. From PostgreSQL 18, the vote belongs to the connection's own role.
+    assert len(errors) in (range(1, 5) if int(version) < 180_000 else [0])
 
 
 @each_driver
