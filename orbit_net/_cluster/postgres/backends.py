@@ -35,15 +35,15 @@ LOCK_CLASS: Final = int.from_bytes(b"Orbc")
 """The first key of those locks. The second is the tag."""
 _COMMENT: Final = "-- orbit_net connection "
 _VISIBLE_BYTES: Final = 1_023
-"""How much of a text ``pg_stat_activity`` shows by default."""
+"""The length at which ``pg_stat_activity`` truncates a query, with the default ``track_activity_query_size``."""
 
 BY_LOCK: Final = f"""
     SELECT pid, objid::bigint AS tag FROM pg_locks
     WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objsubid = 2
 """
-BY_COMMENT: Final = f"""
-    SELECT pid, substring(query FROM '{_COMMENT}([0-9]{{1,10}})')::bigint AS tag FROM pg_stat_activity
-"""
+_TAG_PATTERN: Final = f"(?:^{_COMMENT}|{_COMMENT}(?=[0-9]+$))([0-9]{{1,10}})"
+"""Matches the comment only at the start or the end of a query. Elsewhere it may be a program's data."""
+BY_COMMENT: Final = f"SELECT pid, substring(query FROM '{_TAG_PATTERN}')::bigint AS tag FROM pg_stat_activity"
 BY_COMMENT_IN_POOLER: Final = f"{BY_COMMENT} WHERE state <> 'idle'"
 _LEFT: Final = """
     FROM ({marked}) AS marked JOIN pg_stat_activity USING (pid),

@@ -12,6 +12,7 @@ import anyio
 import pytest
 from anyio.to_thread import run_sync
 
+from orbit_net._cluster.postgres.backends import BY_COMMENT, commented
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from support.postgres_bank import DRIVERS
 from support.postgres_users import USERS, WAITS_FOR_STANDBY, WITH_STRING, running
@@ -108,6 +109,14 @@ async def test_backends_behind_broken_links_are_terminated_also_with_a_shared_ro
                     await site.wait_for(f"SELECT WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE pid = {pid})")
                 tasks.cancel_scope.cancel()
             await user.check()
+
+
+async def test_backend_is_tagged_by_the_comment_of_a_short_or_long_query_but_not_by_its_data(direct):
+    query = f"SELECT tag FROM ({BY_COMMENT}) AS marked WHERE pid = pg_backend_pid()"
+    with_data = f"{query} AND '{commented('', 5)}' <> ''"
+    assert direct.sql(with_data) == [[None]]
+    assert direct.sql(commented(with_data, 7)) == [[7]]
+    assert direct.sql(commented(with_data + " " * 2_000, 7)) == [[7]]
 
 
 # --- read-only databases -----------------------------------------------------------------------------
