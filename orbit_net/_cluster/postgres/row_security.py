@@ -3,8 +3,9 @@
 With row-level security and no policy for the role, a query returns no rows, and no error. Scripts that enable it on all
 tables of a schema have that effect. A table with such a policy is accepted: it may rightly hide the rows of others.
 
-A role that may not read ``pg_policy`` learns from a query's plan whether it has a policy. A plan cannot be part of
-another query, so that role checks its policies once for each connection.
+A role that may not read ``pg_policy`` learns from a query's plan whether it has a policy. Planning locks the table, so
+it is limited to those that were secured when the check was chosen. A table that is secured later counts as hidden until
+the check is chosen again, which a new connection does.
 """
 
 from __future__ import annotations
@@ -26,31 +27,44 @@ _WITHOUT_POLICY: Final = """
             AND CASE one WHEN 0 THEN true ELSE pg_has_role(one, 'USAGE') END
     )
 """
-_NO_ROWS: Final = "One-Time Filter: false"
-"""The line of a plan that reads nothing. Plans are not translated."""
+_PLAN: Final = "- Plan:"
+"""The start of a plan in YAML, which is a single row. Plans are not translated."""
+_NO_ROWS: Final = 'One-Time Filter: "false"'
+"""The line of a plan that reads nothing."""
 
 
-def hidden_among(*tables: str) -> str:
-    """Return a query with a row for each of these tables that has no policy for the role.
+def check_of(*tables: str) -> list[str]:
+    """Return the statements that find which of these tables have no policy for the role.
 
-    A row has ``'hidden'``, and then the arguments of :func:`remedy`. Run it after a read, in the same transaction: the
-    lock of that read keeps the result true for it.
+    Run them after a read, in the same transaction: the lock of that read keeps the result true for it. Then pass the
+    rows to :func:`separate`.
     """
-    return _secured(tables) + _WITHOUT_POLICY
+    return [_secured(tables) + _WITHOUT_POLICY]
 
 
-def choose_query(rows: Callable[[str], Sequence[Any]], *tables: str) -> str:
-    """Return :func:`hidden_among` in a form that the role may run. ``rows`` runs a query on its connection."""
+def choose_check(rows: Callable[[str], Sequence[Any]], *tables: str) -> list[str]:
+    """Return :func:`check_of` in a form that the role may run. ``rows`` runs a query on its connection."""
     [(may_read,)] = rows(_MAY_READ_POLICIES)
     if may_read:
-        return hidden_among(*tables)
-    return _secured([table for table in tables if not _has_policy(rows, table)])
+        return check_of(*tables)
+    secured = [table for table in tables if rows(f"SELECT 1 FROM ({_secured([table])}) AS secured")]
+    statements = [_secured(table for table in tables if table not in secured)]
+    for table in secured:
+        statements += f"EXPLAIN (FORMAT YAML) SELECT FROM {table}", _secured([table])
+    return statements
 
 
-def _has_policy(rows: Callable[[str], Sequence[Any]], table: str) -> bool:
-    if not rows(f"SELECT 1 FROM ({_secured([table])}) AS secured"):
-        return False
-    return not any(line.strip() == _NO_ROWS for (line,) in rows(f"EXPLAIN SELECT FROM {table}"))
+def separate(rows: Iterable[Any]) -> tuple[list[Any], str | None]:
+    """Return the rows that are not those of the check, and for a hidden table the cause and the remedy."""
+    others, cause, has_policy = [], None, False
+    for row in rows:
+        if isinstance(row[0], str) and row[0].startswith(_PLAN):
+            has_policy = _NO_ROWS not in row[0]  # for the table in the next row
+        elif row[0] != "hidden":
+            others.append(row)
+        elif not has_policy:
+            cause = cause or _remedy(*row[1:])
+    return others, cause
 
 
 def _secured(tables: Iterable[str]) -> str:
@@ -58,8 +72,7 @@ def _secured(tables: Iterable[str]) -> str:
     return _SECURED.format(tables=", ".join(f"to_regclass(E'{name}')" for name in names))
 
 
-def remedy(table: str, role: str) -> str:
-    """Return the cause and the remedy for a row of :func:`hidden_among`."""
+def _remedy(table: str, role: str) -> str:
     return (
         f"row-level security hides all rows of {table} from the role {role}. Have an administrator run: "
         f"CREATE POLICY orbit_net ON {table} TO {role} USING (true)"

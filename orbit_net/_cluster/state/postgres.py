@@ -177,9 +177,10 @@ class _Session:
         return rows
 
     def _check_policies(self) -> None:
-        hidden = row_security.choose_query(lambda sql: self._run((sql,)), "orbit_actors", "orbit_format")
-        for _, *row in self._run((hidden,)):
-            raise Unusable(f"{self._name}: {row_security.remedy(*row)}")
+        check = row_security.choose_check(lambda sql: self._run((sql,)), "orbit_actors", "orbit_format")
+        _, cause = row_security.separate(self._run(*((sql,) for sql in check)))
+        if cause:
+            raise Unusable(f"{self._name}: {cause}")
 
     def turned_off(self) -> list[str]:
         """Return the names of the durability settings that are off."""

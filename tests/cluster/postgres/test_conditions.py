@@ -204,6 +204,26 @@ async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_re
 
 
 @each_user
+@pytest.mark.parametrize("may_read_policies", [True, False])
+async def test_policy_that_is_dropped_is_noticed_by_open_connections(site, form, may_read_policies):
+    if not may_read_policies:
+        site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    async with running(form, site) as user:
+        [key] = user.acknowledged
+        site.sql(f"CREATE POLICY own ON {user.table} TO app USING (true)")
+        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        await site.end_sessions()
+        await user.check()
+        assert await user.finds(key)
+        site.sql(f"DROP POLICY own ON {user.table}")
+        with pytest.raises(OrbitError):
+            await user.finds(key)
+        site.sql(f"ALTER TABLE {user.table} DISABLE ROW LEVEL SECURITY")
+        await user.check()
+        assert await user.finds(key)
+
+
+@each_user
 async def test_writes_do_not_need_the_catalogs_of_locks_backends_policies_and_languages(site, form):
     site.sql("REVOKE SELECT ON pg_locks, pg_stat_activity, pg_policy, pg_language FROM PUBLIC")
     async with running(form, site) as user:

@@ -61,11 +61,11 @@ def _is_prepared(connection: Connection, condition: str) -> bool:
 
 def _has_committed(connection: Connection, condition: str) -> bool:
     query = f"SELECT 'found' FROM {connection.table} WHERE {condition} LIMIT 1"
-    rows = connection.rows(f"{_OWN}; {query}; {connection.find_hidden}")
-    if rows and rows[0][0] == "hidden":
-        connection.is_reusable = False  # its query may be blind to a new policy
-        raise Outage(row_security.remedy(*rows[0][1:]))
-    return bool(rows)
+    found, cause = row_security.separate(connection.rows(f"{_OWN}; {query}; {connection.find_hidden}"))
+    if cause and not found:
+        connection.is_reusable = False  # its check may be blind to a new policy
+        raise Outage(cause)
+    return bool(found)
 
 
 def state(connection: Connection, name: str) -> StateKind | None:

@@ -57,7 +57,7 @@ class Connection:
         statement_timeout: That setting in seconds, or 0.
         synchronous: The statements that make the current transaction wait for the standby.
         fence_check: SQL for whether an operator has set the database read-only.
-        find_hidden: The query for whether row-level security hides the rows of the table.
+        find_hidden: The statements that check whether row-level security hides the rows of the table.
         is_direct: Whether the peer is the backend itself. A pooler would pass a session's settings on to others.
         has_unsafe_pool: Set for all connections of the participant once a server connection of its pooler has shown
             settings with which COMMIT PREPARED may not wait for the standby.
@@ -147,9 +147,10 @@ class Connection:
                 f"a privilege is missing: GRANT SELECT, INSERT, DELETE ON orbit_commits TO {self.role}"
             )
         table = f"{schema}.orbit_commits"
-        self.find_hidden = row_security.choose_query(self.rows, table)
-        for _, *row in self.rows(self.find_hidden):
-            raise ConfigurationError(row_security.remedy(*row))
+        self.find_hidden = "; ".join(row_security.choose_check(self.rows, table))
+        _, cause = row_security.separate(self.rows(self.find_hidden))
+        if cause:
+            raise ConfigurationError(cause)
         return table
 
     def _create_table(self) -> None:

@@ -31,6 +31,8 @@ from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit_net._cluster.postgres.connection import PostgresConnection, Statement
     from orbit_net._cluster.transactions.core.records import Finished
     from orbit_net._cluster.transactions.replicas.rounds import Round
@@ -44,7 +46,7 @@ _PRIVILEGES: Final = (
     "The first replica needs CREATE on the schema, and each needs SELECT, INSERT, UPDATE and DELETE on "
     "orbit_coordinators, orbit_slots and orbit_decisions"
 )
-_FIND_HIDDEN: Final = row_security.hidden_among(*schema.TABLES)
+_FIND_HIDDEN: Final[Sequence[Statement]] = [(sql,) for sql in row_security.check_of(*schema.TABLES)]
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -98,7 +100,8 @@ class PostgresLog:
     def _connect(self) -> None:
         if self._connection is None:
             self._connection = self._backends.connect()
-            self._find_hidden = row_security.choose_query(lambda sql: self._transact((sql,)), *schema.TABLES)
+            check = row_security.choose_check(lambda sql: self._transact((sql,)), *schema.TABLES)
+            self._find_hidden = [(sql,) for sql in check]
             if self._has_claimed:
                 self._report_copy()
 
@@ -121,7 +124,7 @@ class PostgresLog:
             raise Unusable(f"the shared log in {self._name} has {mark!r}, which needs a newer release of orbit_net")
         node = self._node
         new_family = family_of(1 << 62 | randbits(62))
-        self._transact((self._find_hidden,))  # otherwise the error of a write would name no remedy
+        self._transact(*self._find_hidden)  # otherwise the error of a write would name no remedy
         (_, _, is_copy, is_rewound), *claimed = self._transact(
             (schema.REGISTER, node, new_family),
             (schema.LOCK_COORDINATOR, node),
@@ -171,7 +174,7 @@ class PostgresLog:
                 _take_row(work, result, kind, row)
         if is_held:
             return result
-        own = self._transact((schema.OWN_SLOT, work.slot.log_id), (self._find_hidden,))
+        own = self._transact((schema.OWN_SLOT, work.slot.log_id), *self._find_hidden)
         [(floor, beat, is_held)] = own or [(None, 0, False)]
         if has_lost_writes(work, floor, beat, is_held=is_held):
             self._transact(*((sql, family_of(work.slot.log_id)) for sql in schema.MARK_REWOUND))
@@ -196,12 +199,13 @@ class PostgresLog:
             elif sqlstate(error) == READ_ONLY:
                 kind = NotWritten
         else:
+            rows, hidden = row_security.separate(rows)
             if is_standby:
                 cause = standby.IS_STANDBY
             elif standby.was_cancelled(connection.notices):
                 cause = standby.NOT_CONFIRMED
-            elif hidden := [row[1:] for row in rows if row[0] == "hidden"]:
-                kind, cause = Unusable, row_security.remedy(*hidden[0])
+            elif hidden:
+                kind, cause = Unusable, hidden
             else:
                 return rows
         self._disconnect()
@@ -211,7 +215,7 @@ class PostgresLog:
         return f"<PostgresLog in {self._name}>"
 
 
-def _statements(work: Round, find_hidden: str = _FIND_HIDDEN) -> list[Statement]:
+def _statements(work: Round, find_hidden: Sequence[Statement] = _FIND_HIDDEN) -> list[Statement]:
     """Return the statements of a round.
 
     Reads go first. A frozen replica may leave a large result unread, and the server must not wait with a lock.
@@ -227,7 +231,7 @@ def _statements(work: Round, find_hidden: str = _FIND_HIDDEN) -> list[Statement]
         statements.append((schema.ORPHANS, family, slot.log_id, adopted))
         statements.append((schema.REFUSED, family, sweep.refusals))
     if asked or sweep is not None:  # a hidden record would look like an abort
-        statements.append((find_hidden,))
+        statements += find_hidden
     decided = [(one.transaction_id.number, one.transaction_id.id, encode_record(one).decode()) for one in work.decided]
     statements.append((schema.WRITE, *slot, work.beat, work.confirmed, work.floor, json.dumps(decided)))
     if work.ended:
