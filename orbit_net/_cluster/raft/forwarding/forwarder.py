@@ -10,6 +10,7 @@ from anyio.lowlevel import checkpoint
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.applying.waiters import Applied, PendingRequest
 from orbit_net._cluster.raft.forwarding.core import ForwardingCore
+from orbit_net.errors import NotLeader
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,9 +28,17 @@ class Forwarder:
     reports to :meth:`receive` and :meth:`link_failed`.
     """
 
-    def __init__(self, driver: Driver, intake: ForwardIntake, transport: object, config: RaftConfig) -> None:
+    def __init__(
+        self,
+        driver: Driver,
+        intake: ForwardIntake,
+        transport: object,
+        config: RaftConfig,
+        election_remedy: Callable[[], str],
+    ) -> None:
         self._driver = driver
         self._intake = intake
+        self._election_remedy = election_remedy
         self._transport_name = type(transport).__name__
         self._send: Callable[[ForwardRequest, Forwarder], None] | None = getattr(transport, "_forward_to_leader", None)
         # Not from the node's Random: with a fixed seed, a restarted node would get the responses of its last run.
@@ -73,11 +82,15 @@ class Forwarder:
             await call.settle()
             if not call.done:
                 raise self._core.timeout_error(call, is_read=is_read)
+            return call.take()
+        except NotLeader as error:
+            if error.leader is None:
+                error.args = (f"{error}; {self._election_remedy()}",)
+            raise
         finally:
             timers.cancel(timer)
             if not call.done:
                 self._core.forget(call)
-        return call.take()
 
     def _flush(self) -> None:
         """Send the new calls from inside a turn, so that a leader appends all its own commands in that turn."""
