@@ -29,8 +29,8 @@ _WITHOUT_POLICY: Final = """
 """
 _PLAN: Final = "- Plan:"
 """The start of a plan in YAML, which is a single row. Plans are not translated."""
-_NO_ROWS: Final = 'One-Time Filter: "false"'
-"""The line of a plan that reads nothing."""
+_NO_ROWS: Final = '\n    One-Time Filter: "false"'
+"""The line of a plan that reads nothing. That of a subquery in a policy is indented further."""
 
 
 def check_of(*tables: str) -> list[str]:

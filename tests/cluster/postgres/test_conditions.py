@@ -224,6 +224,29 @@ async def test_policy_that_is_dropped_is_noticed_by_open_connections(site, form,
 
 
 @each_user
+async def test_policy_with_a_subquery_on_a_hidden_table_counts_without_access_to_the_policies(site, form):
+    site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    site.sql("CREATE TABLE bans (); GRANT SELECT ON bans TO app; ALTER TABLE bans ENABLE ROW LEVEL SECURITY")
+    async with running(form, site) as user:
+        [key] = user.acknowledged
+        site.sql(f"CREATE POLICY own ON {user.table} USING (NOT EXISTS (SELECT FROM bans))")
+        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        await site.end_sessions()
+        await user.check()
+        assert await user.finds(key)
+
+
+@pytest.mark.parametrize("form", DRIVERS)
+async def test_table_that_is_secured_with_a_policy_fails_no_request_of_a_participant(site, form):
+    site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    async with running(form, site) as user:
+        [key] = user.acknowledged
+        site.sql("DELETE FROM orbit_commits; CREATE POLICY own ON orbit_commits USING (true)")
+        site.sql("ALTER TABLE orbit_commits ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        assert not await user.finds(key)
+
+
+@each_user
 async def test_writes_do_not_need_the_catalogs_of_locks_backends_policies_and_languages(site, form):
     site.sql("REVOKE SELECT ON pg_locks, pg_stat_activity, pg_policy, pg_language FROM PUBLIC")
     async with running(form, site) as user:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._cluster.postgres import row_security, standby
 from orbit_net._cluster.postgres.errors import NOT_PERMITTED, sqlstate
 from orbit_net._cluster.transactions.core.messages import StateKind
+from orbit_net._cluster.transactions.postgres.connections import Replace
 from orbit_net._cluster.transactions.postgres.format import common_prefix
 from orbit_net._cluster.transactions.postgres.session import Outage
 from orbit_net.errors import InvocationFailed
@@ -63,8 +64,7 @@ def _has_committed(connection: Connection, condition: str) -> bool:
     query = f"SELECT 'found' FROM {connection.table} WHERE {condition} LIMIT 1"
     found, cause = row_security.separate(connection.rows(f"{_OWN}; {query}; {connection.find_hidden}"))
     if cause and not found:
-        connection.is_reusable = False  # its check may be blind to a new policy
-        raise Outage(cause)
+        raise Replace(cause)  # its check may be blind to a new policy
     return bool(found)
 
 
