@@ -62,6 +62,16 @@ async def test_all_actors_commit_if_any_has_committed_and_otherwise_abort(commit
         assert {node.state(actor) for actor, node in nodes.items()} == {0 if committed is None else 1}
 
 
+@pytest.mark.parametrize(("aborted", "committed"), [(ANN, BOB), (BOB, ANN)], ids=str)
+async def test_aborted_actor_does_not_hide_the_commit_of_another_on_its_node(aborted, committed):
+    async with in_doubt() as (servers, nodes):
+        [identity] = nodes[EVE].service.in_doubt_transactions
+        await nodes[aborted].participants.find(aborted).abort(identity, "by mistake")
+        await nodes[committed].participants.find(committed).commit(identity)
+        await resolve_all(nodes[EVE], list(servers))
+        assert nodes[EVE].state(EVE) == 1
+
+
 async def test_nothing_is_resolved_for_another_coordinator_or_while_a_node_is_down():
     async with in_doubt(EVE) as (servers, nodes):
         await resolve_all(nodes[ANN], list(servers), NodeId("another"))

@@ -449,6 +449,19 @@ async def test_transaction_status_comes_from_the_local_coordinator_or_a_particip
     assert raised.value.status is Status.INVALID_ARGUMENT
 
 
+async def test_transaction_status_does_not_depend_on_the_participants_after_the_first_that_knows_it():
+    class Down(Recorder):
+        async def get_transaction_state(self, transaction_id):
+            raise ConnectionError
+
+    one = Recorder()
+    service = serving((A, one), (B, Down()))
+    await one.commit(ID)
+    asked = TransactionStatusRequest(transaction_id=TransactionIdConverter.to_proto(ID))
+    answer = await service.get_transaction_status(asked)
+    assert (answer.found, int(answer.state.state_type)) == (True, StateKind.PREPARED)
+
+
 async def test_durable_participants_ignore_duplicates_and_reject_contradictions():
     async with DurableParticipants(HERE) as participants:
         participants.register("Account", BankAccount())
