@@ -29,8 +29,8 @@ _WITHOUT_POLICY: Final = """
 """
 _PLAN: Final = "- Plan:"
 """The start of a plan in YAML, which is a single row. Plans are not translated."""
-_NO_ROWS: Final = '\n    One-Time Filter: "false"'
-"""The line of a plan that reads nothing. That of a subquery in a policy is indented further."""
+_SCAN: Final = "Relation Name:"
+"""Marks a plan that reads a table. Without a policy, it reads none."""
 
 
 def check_of(*tables: str) -> list[str]:
@@ -43,7 +43,10 @@ def check_of(*tables: str) -> list[str]:
 
 
 def choose_check(rows: Callable[[str], Sequence[Any]], *tables: str) -> list[str]:
-    """Return :func:`check_of` in a form that the role may run. ``rows`` runs a query on its connection."""
+    """Return :func:`check_of` in a form that the role may run. ``rows`` runs a query on its connection.
+
+    The first statement locks no table, and can also run alone. It then misses those whose plan is needed.
+    """
     [(may_read,)] = rows(_MAY_READ_POLICIES)
     if may_read:
         return check_of(*tables)
@@ -59,7 +62,7 @@ def separate(rows: Iterable[Any]) -> tuple[list[Any], str | None]:
     others, cause, has_policy = [], None, False
     for row in rows:
         if isinstance(row[0], str) and row[0].startswith(_PLAN):
-            has_policy = _NO_ROWS not in row[0]  # for the table in the next row
+            has_policy = _SCAN in row[0]  # for the table in the next row
         elif row[0] != "hidden":
             others.append(row)
         elif not has_policy:

@@ -187,7 +187,7 @@ async def failure_to_open(user, form):
 @each_user
 @pytest.mark.parametrize("may_read_policies", [True, False])
 async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_remedy_works(
-    site, form, may_read_policies
+    site, form, may_read_policies, caplog
 ):
     if not may_read_policies:
         site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
@@ -196,9 +196,14 @@ async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_re
         site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
         with pytest.raises(OrbitError):
             await user.finds(key)
-        error = await failure_to_open(user, form)
-        assert isinstance(error, (StorageError, ConfigurationError))
-        site.sql(re.search(r"row-level security hides all rows.* (CREATE POLICY .*\(true\))", str(error))[1])
+        if form in DRIVERS and not may_read_policies:  # it would have to lock the table to notice at its start
+            assert not await user.try_to_write()
+            report = caplog.text
+        else:
+            error = await failure_to_open(user, form)
+            assert isinstance(error, (StorageError, ConfigurationError))
+            report = str(error)
+        site.sql(re.search(r"row-level security hides all rows.* (CREATE POLICY .*\(true\))", report)[1])
         await user.check()
         assert await user.finds(key)
 
@@ -221,6 +226,18 @@ async def test_policy_that_is_dropped_is_noticed_by_open_connections(site, form,
         site.sql(f"ALTER TABLE {user.table} DISABLE ROW LEVEL SECURITY")
         await user.check()
         assert await user.finds(key)
+
+
+@each_user
+async def test_hidden_rows_are_noticed_in_a_parallel_plan(site, form):
+    site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    [[name]] = site.sql("SELECT name FROM pg_settings WHERE name IN ('force_parallel_mode', 'debug_parallel_query')")
+    site.set_for_login(f"{name} = on")
+    async with running(form, site) as user:
+        [key] = user.acknowledged
+        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        with pytest.raises(OrbitError):
+            await user.finds(key)
 
 
 @each_user

@@ -339,10 +339,15 @@ async def test_deferred_trigger_may_outlast_the_statement_timeout_as_in_a_commit
 
 
 @each_driver
-async def test_vacuum_full_that_waits_for_a_vote_does_not_keep_its_decision_from_a_connection(site, driver):
+@pytest.mark.parametrize("is_secured", [False, True])
+async def test_vacuum_full_that_waits_for_a_vote_does_not_keep_its_decision_from_a_connection(site, driver, is_secured):
     holder = manual_id()
     async with nodes(site.connector(driver), insert, lock_timeout=HANG) as [node]:
+        if is_secured:
+            site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC; CREATE POLICY own ON orbit_commits USING (true)")
+            site.sql("ALTER TABLE orbit_commits ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
         await prepare(node, holder)
+        await site.end_sessions()  # so that the decisions need new connections
         with site.session() as maintenance:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(run_sync, maintenance.run, "VACUUM FULL orbit_commits")

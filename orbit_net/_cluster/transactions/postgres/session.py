@@ -147,8 +147,10 @@ class Connection:
                 f"a privilege is missing: GRANT SELECT, INSERT, DELETE ON orbit_commits TO {self.role}"
             )
         table = f"{schema}.orbit_commits"
-        self.find_hidden = "; ".join(row_security.choose_check(self.rows, table))
-        _, cause = row_security.separate(self.rows(self.find_hidden))
+        check = row_security.choose_check(self.rows, table)
+        self.find_hidden = "; ".join(check)
+        # Opening must not lock the table: a VACUUM FULL may be waiting for the votes that this connection finishes.
+        _, cause = row_security.separate(self.rows(check[0]))
         if cause:
             raise ConfigurationError(cause)
         return table
