@@ -83,7 +83,23 @@ class HAProxy(Proxy):
     to_tls_servers = (("proto h2", "ssl ca-file /etc/orbit-net/ca.crt alpn h2 check-alpn h2"),)
 
     def arguments(self):
-        return ["-W", "-db", "-f", self.config]
+        [self.master_port] = free_ports(1)
+        return ["-W", "-db", "-S", f"127.0.0.1:{self.master_port}", "-f", self.config]
+
+    async def reload(self):
+        # The master logs its success, and then executes itself again. Until it responds, it ignores the signal.
+        with anyio.fail_after(HANG):
+            while not await self._master_responds():
+                await anyio.sleep(0.01)
+        await super().reload()
+
+    async def _master_responds(self):
+        try:
+            async with await anyio.connect_tcp("127.0.0.1", self.master_port) as master:
+                await master.send(b"show proc\n")
+                return bool(await master.receive())
+        except (OSError, anyio.EndOfStream, anyio.BrokenResourceError):
+            return False
 
     def request_reload(self):
         self.process.send_signal(signal.SIGUSR2)
