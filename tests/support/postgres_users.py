@@ -115,6 +115,15 @@ class Site:
     def set_for_login(self, setting):
         self.sql(f"ALTER ROLE {self.login} IN DATABASE {self.name} SET {setting}")
 
+    def hide_policies(self):
+        self.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+
+    def secure(self, table, policy=None):
+        """Enable row-level security, also for the table's owner. ``policy`` is the text of the policy ``own``."""
+        if policy:
+            self.sql(f"CREATE POLICY own ON {table} {policy}")
+        self.sql(f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+
     async def wait_for(self, query):
         """Poll until a query returns a row, and return its rows."""
         with anyio.fail_after(HANG):

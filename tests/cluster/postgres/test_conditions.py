@@ -190,10 +190,10 @@ async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_re
     site, form, may_read_policies, caplog
 ):
     if not may_read_policies:
-        site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+        site.hide_policies()
     async with running(form, site) as user:
         [key] = user.acknowledged
-        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        site.secure(user.table)
         with pytest.raises(OrbitError):
             await user.finds(key)
         if form in DRIVERS and not may_read_policies:  # it would have to lock the table to notice at its start
@@ -212,11 +212,10 @@ async def test_rows_that_row_security_hides_are_not_taken_for_missing_and_the_re
 @pytest.mark.parametrize("may_read_policies", [True, False])
 async def test_policy_that_is_dropped_is_noticed_by_open_connections(site, form, may_read_policies):
     if not may_read_policies:
-        site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+        site.hide_policies()
     async with running(form, site) as user:
         [key] = user.acknowledged
-        site.sql(f"CREATE POLICY own ON {user.table} TO app USING (true)")
-        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        site.secure(user.table, "TO app USING (true)")
         await site.end_sessions()
         await user.check()
         assert await user.finds(key)
@@ -230,24 +229,23 @@ async def test_policy_that_is_dropped_is_noticed_by_open_connections(site, form,
 
 @each_user
 async def test_hidden_rows_are_noticed_in_a_parallel_plan(site, form):
-    site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    site.hide_policies()
     [[name]] = site.sql("SELECT name FROM pg_settings WHERE name IN ('force_parallel_mode', 'debug_parallel_query')")
     site.set_for_login(f"{name} = on")
     async with running(form, site) as user:
         [key] = user.acknowledged
-        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        site.secure(user.table)
         with pytest.raises(OrbitError):
             await user.finds(key)
 
 
 @each_user
 async def test_policy_with_a_subquery_on_a_hidden_table_counts_without_access_to_the_policies(site, form):
-    site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    site.hide_policies()
     site.sql("CREATE TABLE bans (); GRANT SELECT ON bans TO app; ALTER TABLE bans ENABLE ROW LEVEL SECURITY")
     async with running(form, site) as user:
         [key] = user.acknowledged
-        site.sql(f"CREATE POLICY own ON {user.table} USING (NOT EXISTS (SELECT FROM bans))")
-        site.sql(f"ALTER TABLE {user.table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        site.secure(user.table, "USING (NOT EXISTS (SELECT FROM bans))")
         await site.end_sessions()
         await user.check()
         assert await user.finds(key)
@@ -255,11 +253,11 @@ async def test_policy_with_a_subquery_on_a_hidden_table_counts_without_access_to
 
 @pytest.mark.parametrize("form", DRIVERS)
 async def test_table_that_is_secured_with_a_policy_fails_no_request_of_a_participant(site, form):
-    site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC")
+    site.hide_policies()
     async with running(form, site) as user:
         [key] = user.acknowledged
-        site.sql("DELETE FROM orbit_commits; CREATE POLICY own ON orbit_commits USING (true)")
-        site.sql("ALTER TABLE orbit_commits ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+        site.sql("DELETE FROM orbit_commits")
+        site.secure(user.table, "USING (true)")
         assert not await user.finds(key)
 
 

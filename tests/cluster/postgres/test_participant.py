@@ -344,8 +344,8 @@ async def test_vacuum_full_that_waits_for_a_vote_does_not_keep_its_decision_from
     holder = manual_id()
     async with nodes(site.connector(driver), insert, lock_timeout=HANG) as [node]:
         if is_secured:
-            site.sql("REVOKE SELECT ON pg_policy FROM PUBLIC; CREATE POLICY own ON orbit_commits USING (true)")
-            site.sql("ALTER TABLE orbit_commits ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+            site.hide_policies()
+            site.secure("orbit_commits", "USING (true)")
         await prepare(node, holder)
         await site.end_sessions()  # so that the decisions need new connections
         with site.session() as maintenance:
