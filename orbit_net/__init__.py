@@ -10,7 +10,7 @@ from importlib.machinery import ModuleSpec
 from orbit_net._base import lazy
 from orbit_net._base.log.filter import filter_logs
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 
 class _MovedModules:

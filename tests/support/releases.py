@@ -22,6 +22,7 @@ COMMITS = {
     "0.8.0": "6f481b0d",
     "0.9.0": "ce8556d1",
     "0.10.0": "65f3392a",
+    "0.11.0": "4c4f3d42",
 }
 """The commit of each release since 0.2.0, the oldest first."""
 ALL_COMMITS = ["18dab76", "3c412de", *COMMITS.values()]
