@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.node.features.transactions import TransactionFeature
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._rpc.server.own_connections import OwnConnections
     from orbit_net.channelz import ChannelzRegistry
     from orbit_net.errors import OrbitError
     from orbit_net.proto.orbit.node import GetReportResponse
@@ -129,6 +130,7 @@ class Standby(Feature):
         """In which the feature opens late. Set only while the node runs without it."""
         self._owner = TaskOwner("a node")
         self._node_tasks: TaskOwner | None = None
+        self._server: OwnConnections | None = None
 
     def get(self) -> TransactionFeature:
         """Return the feature to the application. It is open if the node is; another thread only schedules that."""
@@ -167,6 +169,16 @@ class Standby(Feature):
     def _activate(self, feature: TransactionFeature) -> None:
         self._active = feature
         self._channelz.add(feature.node.sender.pool)
+        if self._server is not None:
+            feature.attach(self._server)
+
+    def attach(self, server: OwnConnections) -> None:
+        """Give the feature the node's server, now or when it opens."""
+        if server is self._server:  # each of the services passes it on
+            return
+        self._server = server
+        if self._built is not None and self._active is self._built:
+            self._built.attach(server)
 
     async def open(self) -> None:
         """Lock the logs. Open the feature if it is in use, or if they have content."""
@@ -228,6 +240,7 @@ class _Deferred:
 
     def __init__(self, standby: Standby, exposed: str | bool, *bases: Any) -> None:
         self.exposed = exposed or None
+        self._standby = standby
         self.__descriptors__, self.__comments__ = bases[0].__descriptors__, bases[0].__comments__
 
         def deferred(path: str, handler: Handler) -> Handler:
@@ -240,3 +253,6 @@ class _Deferred:
 
     def __mapping__(self) -> dict[str, Handler]:
         return self._handlers
+
+    def _accept_own_connections(self, server: OwnConnections) -> None:
+        self._standby.attach(server)
