@@ -1,4 +1,4 @@
-"""Descriptors, custom options, field masks, and conversion to and from google.protobuf (docs/grpc/protobuf.md).
+"""Descriptors, custom options, field masks, and conversion to and from google.protobuf (docs/grpc/messages.md).
 
 These functions need the package ``protobuf``, compiled or pure. They take generated and google.protobuf messages alike.
 """

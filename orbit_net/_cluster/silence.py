@@ -40,7 +40,81 @@ The interval and the timeout are both set to 10 s. The peer is a node, which may
     t = 40    The second PING is sent, 1.5 * 20 s after the first.
     t = 50    Nothing has arrived, so the connection is closed.
 
-docs/reference/nodes.md lists the connections, and tests/cluster/node/test_silence.py keeps that list complete.
+The connections
+---------------
+
+tests/cluster/node/test_silence.py keeps this list complete.
+
+Below, "etcd" means any server of etcd's API, including a node's key space. An ``OrbitNode`` configures all of its
+connections from ``[transport]``. Other components take the settings that are named here.
+
+- Actor links:
+  - Used for: invocations between nodes.
+  - Peer: node.
+  - Settings outside a node: ``LinkSettings.channel``.
+- Requests beside the links:
+  - Used for: status announcements, handovers of actors, and deadlock detection.
+  - Peer: node.
+  - Settings outside a node: ``LinkSettings.channel``.
+- ``connect()``:
+  - Used for: a client's invocations.
+  - Peer: node.
+  - Settings outside a node: ``LinkSettings.channel``.
+- Probes:
+  - Used for: checking a peer's status and reachability.
+  - Peer: node.
+- Raft:
+  - Used for: Raft messages.
+  - Peer: node.
+  - Settings outside a node: ``config`` of ``GrpcRaftTransport``.
+- Transactions:
+  - Used for: two-phase commit.
+  - Peer: node.
+  - Settings outside a node: ``transport`` of ``TransactionNode``. If you pass a ``pool`` instead, that pool keeps its
+    own settings.
+- Homes:
+  - Used for: tracking and moving the shards of two-phase commit.
+  - Peer: node.
+- Directory:
+  - Used for: leases and actor locations.
+  - Peer: etcd.
+  - Settings outside a node: ``EtcdSettings.channel``.
+- State in etcd or the key space:
+  - Used for: the state of durable actors.
+  - Peer: etcd.
+- Key space forwarding:
+  - Used for: requests from a follower to the leader.
+  - Peer: etcd.
+  - Settings outside a node: ``transport`` of ``KeyspaceServer``.
+- State in PostgreSQL:
+  - Used for: the state of durable actors.
+  - Peer: PostgreSQL.
+- ``status`` and ``top``:
+  - Used for: the command line.
+  - Peer: node.
+  - Settings outside a node: always the defaults.
+- Commands that take a list of members, such as ``kv watch``:
+  - Used for: the command line.
+  - Peer: etcd.
+  - Settings outside a node: always the defaults.
+
+If you pass channel settings without a ``keepalive``, the connection uses the defaults of ``[transport]``: a ping after
+30 s, with a timeout of 10 s. To turn the pings off, pass ``KeepaliveSettings(time=math.inf)``.
+``keep_alive_interval = false`` turns off the first two checks of silence, which leaves only TCP keepalive.
+
+Some commands send no pings: ``orbit-net invoke``, ``orbit-net tx``, and the commands that work with any gRPC server,
+such as ``orbit-net call``.
+
+TCP keepalive gives up after four probes. A node is pinged at most every 30 s while no data arrives. A server of etcd's
+API is pinged at most every 450 s, and only while a call is open.
+
+- A node cannot answer pings while an actor blocks its event loop, but its machine still acknowledges TCP data. As long
+  as those acknowledgements arrive, an actor link (the stream that carries invocations) to that node gets extra time.
+  The link stays open until all invocations that were in flight at the time of the ping have timed out.
+- PostgreSQL has no pings. TCP keepalive probes start after ``keep_alive_interval``, and four of them are spread over
+  ``keep_alive_timeout``. The PostgreSQL URL can set other times. When a request exceeds ``state.timeout``, the node
+  closes that request's connection and all idle connections.
+- With the defaults, an attempt whose packets are lost ends within 5 s, and the next starts at most 6 s later.
 """
 
 from __future__ import annotations

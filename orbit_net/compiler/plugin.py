@@ -9,6 +9,10 @@ passes two options to the plugin, ``messages`` and ``out``. With both options, t
 - ``messages`` makes the plugin generate the message classes too. Without ``messages``, ``protoc-gen-orbit_net`` accepts
   only proto3 files, and writes only the stub and descriptor modules of each package that has services. You then
   generate the message classes with betterproto2's plugin, into the same DIR.
+
+Without ``out``, the plugin replaces the ``__init__.py`` of every package that has messages, including
+``google.protobuf``. It then warns of the hand-written files at risk if the output folder is at most two levels below
+the working directory.
 """
 
 from __future__ import annotations

@@ -9,6 +9,15 @@ from.
 If a header lists files that the current run was not given, the compiler finds those files as it would find imports. It
 then generates the module from both sets of files. So the module's text does not depend on which run wrote it last, and
 the folder needs no record besides these headers.
+
+If two runs each have a file with the same package and the same import name, ``gen`` treats the two as versions of one
+file. The later run's file replaces the earlier run's, and ``gen`` lists the classes that disappear as a result.
+
+``--check --prune`` reports the code of other runs without removing it.
+
+``gen`` never overwrites an ``__init__.py`` that you wrote yourself. If the matching proto package has no messages,
+``gen`` keeps your file and continues. If it has messages, their classes would have to go into that file, so ``gen``
+stops with an error.
 """
 
 from __future__ import annotations

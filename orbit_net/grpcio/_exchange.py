@@ -5,6 +5,10 @@ when it is awaited. An :class:`Exchange` bridges the two: :meth:`Exchange.run` a
 and publishes its progress in attributes that any thread may read.
 
 This module handles messages only as bytes, because the serializers run in the application's thread or task.
+
+A handler that is marked ``experimental_non_blocking`` sends its responses by calling a callback. In the event loop's
+thread, that callback cannot wait for a slow client, so the responses pile up. The call ends with RESOURCE_EXHAUSTED
+once over 64 MiB are buffered.
 """
 
 from __future__ import annotations

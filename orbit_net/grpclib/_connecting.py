@@ -34,6 +34,45 @@ An example
 3. The server sends GOAWAY without having processed the call, so the native channel retries the call. A retry does not
    go through the interceptor again.
 4. No connection is in reserve, so the connector runs ``__connect__``, which makes and checks connection 2.
+
+What an override can use
+------------------------
+
+- ``Channel.__connect__``:
+  - Runs: before each call.
+  - Limits: it also runs in the channel's own task and context, to reconnect for calls that are already open.
+- ``Channel._create_connection``:
+  - Runs: for each connection.
+  - Limits: ``proxy=`` applies only if it calls ``super()``.
+- ``Channel._protocol_factory``:
+  - Runs: for each connection.
+  - Limits: must return the inherited method's result.
+- ``Server._protocol_factory``:
+  - Runs: before a connection's first handler.
+  - Limits: must return the inherited method's result, on which it may set attributes of its own; its exception fails
+    the call.
+
+``ChannelFor`` connects to nothing, and ignores patches of these methods.
+
+An override of ``_create_connection`` can open its connection in two ways:
+
+- It calls ``super()._create_connection()``. That works on both event loops.
+- It calls asyncio itself, as in ``self._loop.create_connection(self._protocol_factory, ...)``. That works only on
+  asyncio. On trio, the gRPC call fails with an error that names this cause, and no request is sent.
+
+Either way, the override gets a protocol object, which stands in for grpclib's ``H2Protocol`` but has no HTTP/2 state.
+You can use its ``handler.connection_lost`` and ``processor.close()``, and its ``connection`` with ``get_peer()``,
+``is_closing()`` and ``_transport.get_extra_info()``. The protocol object's own method ``connection_lost`` is called
+only if an asyncio transport drives the object, as in the second case.
+
+A channel has ``_host``, ``_port``, ``_path``, ``_ssl``, ``_authority``, ``_config`` and ``_codec``, which you may
+assign before it connects, and ``_connected``, ``_protocol`` and ``_state``. Its counters, such as ``_calls_started``,
+stay at zero: use the metrics. A server has ``_server.sockets``, and ``_handlers`` to count its connections. Reading
+other private state, such as ``_mapping``, raises an ``AttributeError`` with the remedy.
+
+Streams have grpclib's public members, but ``metadata`` and ``peer`` cannot be assigned. Of the private ones, only a
+server stream's ``_cancel_done`` has an effect. A handler that returns with it set leaves the call open, until another
+task ends it or it is cancelled.
 """
 # ruff: noqa: SLF001 - the hooks are private names of grpclib's channel
 

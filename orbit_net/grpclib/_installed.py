@@ -1,4 +1,44 @@
-"""The classes that ``install()`` puts into grpclib's modules: the adapter's, with grpclib's errors and deadlines."""
+"""The classes that ``install()`` puts into grpclib's modules: the adapter's, with grpclib's errors and deadlines.
+
+A test compares the class, the text and the place of each error with grpclib's, for each kind of call, failure and
+moment. These differences are deliberate:
+
+- GOAWAY, and the server finishes the call:
+  - grpclib: fails it.
+  - orbit_net: completes it.
+  - Reason: a server's restart loses no calls.
+- REFUSED_STREAM:
+  - grpclib: fails the call.
+  - orbit_net: first sends it again, up to 5 times.
+  - Reason: no handler has run.
+- A reset directly after headers or OK:
+  - grpclib: may discard them.
+  - orbit_net: delivers them.
+  - Reason: RFC 9113 §8.1.
+- The peer accepts a connection, but does not start HTTP/2:
+  - grpclib: fails the first receive.
+  - orbit_net: fails the first send.
+  - Reason: no request is sent before the server's SETTINGS.
+- An HTTP error is caught inside the block:
+  - grpclib: the exit hangs.
+  - orbit_net: the exit returns.
+  - Reason: no trailers will follow.
+- The host is a URL or a placeholder:
+  - grpclib: a call fails in the resolver.
+  - orbit_net: a call fails with ``socket.gaierror``, whose text names the valid forms.
+  - Reason: nothing needs resolving.
+
+A server has no limit on connections. The handlers of a ``ChannelFor`` get the context variables of their callers, on
+top of those with which it was opened.
+
+The texts of ``ProtocolError`` differ, and invalid metadata is rejected by ``request()`` instead of the first send. A
+channel from ``orbit_net.grpclib`` is not an instance of the installed ``grpclib.client.Channel``. A
+``SendTrailingMetadata`` listener sees a call that has timed out, but cannot add to its trailers.
+
+A subclass may use any private name that grpclib does not, except those that start with ``_orbit_``. ``Channel.over``,
+``Server.over``, ``Health._registry``, and ``server``, ``connector``, ``open``, ``close`` and ``aclose`` of
+``ChannelFor`` are taken too.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,20 @@ There are two conventions for the spans of gRPC calls: that of gRFC A72, which :
 OpenTelemetry's own. This module serves users who enable tracing without writing code, and so have not chosen gRFC A72.
 For them, it adjusts the spans of :class:`Traces` to OpenTelemetry's convention. Tracing backends need that convention
 to compute error rates and to group operations.
+
+The convention has these rules:
+
+- A server's span is an error only for UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+- ``Sent`` and ``Recv`` have ``server.address`` and ``server.port``, from the channel's target or the request's
+  authority. A target that is no single address, such as ``static:a:1,b:1``, is the ``server.address`` as a whole.
+- An exception of a handler is an ``exception`` event, with its traceback and the start of its text.
+- A call of an unknown method has the span ``Recv._OTHER``. A call that a ``router`` serves gets its method's name if it
+  succeeds.
+
+The entry point's ``instrument()`` takes a ``tracer_provider``, and ``uninstrument()`` stops it.
+
+Each call is traced once. The wrapper and the nodes of a process share their spans, and pause while the program has its
+own ``Traces`` open.
 """
 
 from __future__ import annotations

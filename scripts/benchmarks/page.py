@@ -59,7 +59,8 @@ A *floor* is a cost that no design in pure Python can avoid:
   which is out of reach.
 
 Higher rates need several processes. If a small call takes 100 µs, 100,000 calls a second need 10 to 12 [server
-processes](../grpc/workers.md), each with its own core and connection. The clients need about as many processes.
+processes](../grpc/server.md#several-cores), each with its own core and connection. The clients need about as many
+processes.
 
 ## Measuring
 

@@ -10,7 +10,7 @@ from orbit_net.grpcio import _options, _server_core
 
 pytestmark = pytest.mark.once
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "grpcio.md"
+PAGE = Path(__file__).parents[2] / "docs" / "migration" / "grpcio.md"
 
 
 @pytest.mark.parametrize(("column", "module"), [(2, _options), (3, _server_core)])

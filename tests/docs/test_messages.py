@@ -1,4 +1,4 @@
-"""The examples of the pages on messages and on google.protobuf."""
+"""The examples of the page on messages. Each of its two parts has its own proto."""
 
 import re
 from pathlib import Path
@@ -8,15 +8,16 @@ import pytest
 from orbit_net.cli import main
 from support.programs import output_of
 
-PAGES = Path(__file__).parents[2] / "docs" / "grpc"
+PAGE = (Path(__file__).parents[2] / "docs" / "grpc" / "messages.md").read_text("utf-8")
+PARTS = PAGE.split("\n## Options, field masks and google.protobuf\n")
 
 
 @pytest.mark.slow
 @pytest.mark.once
-@pytest.mark.parametrize("page", ["messages.md", "protobuf.md"])
-def test_message_examples_print_what_the_page_shows(page, tmp_path, monkeypatch):
+@pytest.mark.parametrize("part", PARTS, ids=["messages", "protobuf"])
+def test_message_examples_print_what_the_page_shows(part, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    proto, *sessions = re.findall(r"^```\w+\n(.*?)^```", (PAGES / page).read_text("utf-8"), re.DOTALL | re.MULTILINE)
+    proto, *sessions = re.findall(r"^```\w+\n(.*?)^```", part, re.DOTALL | re.MULTILINE)
     Path("shop.proto").write_text(proto, "utf-8")
     Path("examples.txt").write_text("\n".join(sessions), "utf-8")
     assert main(["gen", "--out", "generated", "shop.proto"]) == 0

@@ -14,7 +14,7 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("network namespaces")]
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/operations/monitoring.md").read_text("utf-8")
+PAGE = (ROOT / "docs/operations/observability.md").read_text("utf-8")
 SPAN = re.compile(r"^\{\n.*?^\}\n", re.DOTALL | re.MULTILINE)
 CALLS = """
 import anyio, contextlib, logging

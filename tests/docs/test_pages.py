@@ -122,6 +122,14 @@ def test_page_of_a_transport_opens_with_a_program_and_ends_with_its_faults_and_s
     assert titles[-2:] == ["What happens after a fault", "Settings and limits"]
 
 
+def test_manual_stays_short_and_its_sidebar_has_at_most_eight_groups():
+    """The pages for contributors and the history of releases stand apart, and do not count."""
+    apart = re.compile(r"internals/|changelog|upgrading")
+    written = [page for page in PAGES if page.name != "vulnerabilities.md"]  # make docs copies that one
+    assert len([page for page in written if not apart.search(page.relative_to(DOCS).as_posix())]) <= 60
+    assert 0 < (DOCS / "index.md").read_text("utf-8").count("\n:caption: ") <= 8
+
+
 def test_programs_import_no_private_module():
     private = re.compile(r"^ *(?:from|import) orbit_net[\w.]*\._", re.MULTILINE)
     assert [path.name for path in [*PAGES, *DOCS.rglob("*.py")] if private.search(path.read_text("utf-8"))] == []

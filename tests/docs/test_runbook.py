@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark
 PAGES = Path(__file__).parents[2] / "docs"
 SECTIONS = {
     section.partition("\n")[0]: re.findall(r"^ *orbit-net (.+)$", section, re.MULTILINE)
-    for page in ("operations/runbook.md", "operations/shards.md", "transports/running-transactions.md")
+    for page in ("operations/runbook.md", "transports/running-transactions.md")
     for section in (PAGES / page).read_text("utf-8").split("\n## ")[1:]
 }
 READ_ONLY = {"Check the cluster", "Where state is stored", "Before deleting a data folder", "Back up"}

@@ -16,8 +16,7 @@ from support.timeouts import HANG
 
 pytestmark = pytest.mark.once
 
-FOLDER = Path(__file__).parents[2] / "docs" / "tutorial"
-PAGES = re.findall(r"^\| \d+\. \[[^]]+\]\((\S+)\)", (FOLDER / "index.md").read_text("utf-8"), re.MULTILINE)
+PAGE = Path(__file__).parents[2] / "docs" / "tutorial" / "index.md"
 STEP = re.compile(r"^```(\w+)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 FILE = re.compile(r"(?:#|//) (\S+\.\w+)\n")
 INSTALL = re.compile(r"pip install|python3 -m venv")
@@ -57,7 +56,7 @@ class Terminal:
 
 
 class Reader:
-    """Writes the files that the pages show, runs their commands, and compares what these print."""
+    """Writes the files that the page shows, runs its commands, and compares what these print."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -110,11 +109,10 @@ def _timeless(text):
 
 @pytest.mark.slow
 def test_tutorial_commands_print_their_documented_output(tmp_path):
-    assert {*PAGES} == {page.name for page in FOLDER.glob("*.md")} - {"index.md"}
+    assert list(PAGE.parent.glob("*.md")) == [PAGE]
     reader = Reader(tmp_path)
     try:
-        for page in PAGES:
-            for kind, text in STEP.findall((FOLDER / page).read_text("utf-8")):
-                reader.take(kind, text)
+        for kind, text in STEP.findall(PAGE.read_text("utf-8")):
+            reader.take(kind, text)
     finally:
         reader.leave()

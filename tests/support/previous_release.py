@@ -27,7 +27,7 @@ from support.releases import COMMITS, ROOT
 
 ACCEPTED = ROOT / "tests" / "releases" / "accepted-failures.toml"
 REPOSITORY_TESTS = ACCEPTED.with_name("repository-tests.toml")
-UPGRADING = [ROOT / "docs" / "operations" / name for name in ("upgrading.md", "upgrading-older.md")]
+UPGRADING = ROOT / "docs" / "operations" / "upgrading.md"
 KINDS = ("wrong", "not public", "conflict")
 """What an accepted failure may assert: a wrong result, a detail, or a result that conflicts with another release's."""
 OTHER_ENVIRONMENTS = ("tests/grpcio_sdks", "tests/grpclib_sdks", "tests/web_clients", "tests/sdks")
@@ -169,10 +169,9 @@ def check_entry(entry, release):
         raise ValueError(f"a conflict needs another release as 'with', and a 'case': {entry}")
     earlier, later = (one.removesuffix(".0") for one in COMMITS if one in (other, release))
     heading = f"## Where {earlier} and {later} conflict"
-    pages = "\n".join(page.read_text("utf-8") for page in UPGRADING)
-    section = pages.partition(f"\n{heading}\n")[2].partition("\n## ")[0]
+    section = UPGRADING.read_text("utf-8").partition(f"\n{heading}\n")[2].partition("\n## ")[0]
     if not any(case in cell for cell in re.findall(r"^\| (.*?) \|", section, re.MULTILINE)):
-        raise ValueError(f"{UPGRADING[0].name} needs a row for {case!r} under {heading!r}: {entry}")
+        raise ValueError(f"{UPGRADING.name} needs a row for {case!r} under {heading!r}: {entry}")
 
 
 def problems(run, accepted, repository_tests):

@@ -16,6 +16,9 @@ Function                  Work                                       Limit per e
 The first three borrow anyio's worker threads, though not its tokens. Only in those can the application's code use
 ``anyio.from_thread`` or ``trio.from_thread`` without a token, and they are reused. The frequent writes of a log have
 a thread of their own: see :mod:`.writer_thread`.
+
+The blocking API's event loops keep a limit of 40 threads for each credentials function. Cancellation waits for work on
+files that has started. asyncio's own cancellation, as by ``asyncio.timeout()``, waits at most 10 s.
 """
 
 from __future__ import annotations

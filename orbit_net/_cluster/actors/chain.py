@@ -4,6 +4,19 @@ A *claim* is a node's right to host an actor. It lasts no longer than the node's
 
 The actors that wait for the running actor form the *call chain*, as when A calls B and B calls C. A call back into the
 chain would deadlock, so it is rejected unless its method is re-entrant.
+
+Further rules:
+
+- An activation runs its hooks and methods in one task, except that each ``@reentrant`` call has its own task.
+- A chain spans nodes. A task that a method starts belongs to the chain until that method returns.
+- ``on_activate`` must not call an actor that is earlier in its call chain. If A's call activates B, then A is waiting
+  for B's ``on_activate``, and cannot serve a call from it.
+- ``on_deactivate`` may invoke any other actor.
+- If A calls B and B calls C, C may call back to a ``@reentrant`` method of A. There is one exception: A must not be
+  running a hook, such as ``on_activate``.
+- A callback from C to A works only if C's node knows that A's method is re-entrant. C's node knows that if it hosts A's
+  class, or if C calls through a proxy of A's class.
+- A deadlock in a chain of more than 64 actors, or through an Orbit-RS node, is not detected. It ends only by timeout.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Converts the exception of an actor invocation to an error response, and that response to the caller's exception."""
+"""Converts the exception of an actor invocation to an error response, and that response to the caller's exception.
+
+The caller's ``InvocationFailed`` names the type of an unexpected exception. It has the message of an
+``InvocationFailed`` that the method raises, even if a task group has wrapped that in an ``ExceptionGroup``. The caller
+does not run the constructor of a subclass. If its ``__str__`` needs attributes that the constructor sets, the caller
+gets an exception of a base class instead.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,30 @@
-"""Ties a node's right to run actors to its membership lease, so that its actors stop when the lease ends."""
+"""Ties a node's right to run actors to its membership lease, so that its actors stop when the lease ends.
+
+A node trusts its lease for 90 % of the lease time. It measures that time on a monotonic clock, from when it sent the
+last successful renewal. If the time runs out without a new renewal:
+
+- No further method starts.
+- The node's actors end as in a crash, without ``on_deactivate``.
+- Running methods are cancelled, and their callers get ``ConnectionLost``. With ``cancel_lost=False`` the methods
+  continue instead, and can check ``current_invocation().lost``.
+
+A node renews its lease after a third of the lease time. If the renewal gets no prompt response, the node also sends it
+to the directory's other endpoints, one after another, and uses the first response. So one broken connection does not
+make the node lose its lease.
+
+Even with leases, an actor's old host may write to storage after the actor has a new host. That can happen with:
+
+- a write that is already in flight;
+- a method that ignores cancellation;
+- a machine that was suspended;
+- a partitioned process that you have replaced with another of the same name.
+
+Only a fencing token stops such writes. It grows with each activation of an actor. Different actors may have the same
+token.
+
+A backup of etcd may be too old to show that a node owns the actors that it is running. Such a node ends its actors, as
+if it had lost its lease, and registers again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""Actor placement by rendezvous hashing over the eligible nodes. It is deterministic, so all nodes agree."""
+"""Actor placement by rendezvous hashing over the eligible nodes. It is deterministic, so all nodes agree.
+
+A new actor is placed on an active node that is not full. A node is full when its number of actors has reached its
+``NodeCapabilities.max_addressables`` or its ``ActorSettings.max_actors``.
+
+The ``placement`` of an ``OrbitNode``, or of an ``ActorNode``'s directory, is a function that takes an actor and a node,
+and returns whether that node may host the actor. All nodes must use the same function. An ``OrbitNode`` also calls it
+with ``NoKey()``, to find the peers that could take over a whole type. With ``by_tags``, a type name that no node hosts
+logs a warning, once an actor of an unrestricted type is placed.
+"""
 
 from __future__ import annotations
 

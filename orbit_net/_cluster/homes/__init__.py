@@ -19,4 +19,13 @@ agree on the list of shards, and store it. This step is called *founding*.
 Before the founding, a node that is queried for the homes reports only a *proposal*: one shard for each node in the
 ``[peers]`` section of its configuration. A proposed shard does not exist yet, so no operation may wait for it, move it
 or restore it.
+
+A cluster that was restored from ``snapshot save`` has shards even without participants. Those shards are empty, so
+accepting their loss costs nothing.
+
+To capture one moment, a backup pauses transactions for at most 15 s:
+
+1. New transactions wait, and the running ones get 1 s to end.
+2. Participants then reject requests for votes, as retryable. The backup fails if a transaction stays in doubt for 5 s.
+3. Each node copies its state in memory, and transactions resume.
 """

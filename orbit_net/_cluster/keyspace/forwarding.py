@@ -1,4 +1,12 @@
-"""Forwards etcd writes and linearizable reads to the Raft leader."""
+"""Forwards etcd writes and linearizable reads to the Raft leader.
+
+A node makes internal requests to the key space, for its directory and its state store. A follower sends these requests
+straight to the leader, so the follower's interceptors and ``authorize`` do not see them. Only while the leader is
+unknown or unreachable do the requests pass through the follower's own server.
+
+A node responds only after it has applied the revision that its response names. So a client can immediately read at that
+revision from the same node.
+"""
 
 from __future__ import annotations
 

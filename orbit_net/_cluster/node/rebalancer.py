@@ -11,6 +11,15 @@ forth. If the peer is unreachable or keeps crashing, the handover waits until th
 
 Some durable actors are not moved, such as re-entrant ones and those with a hook for activation or deactivation: see
 ``Activation.can_move``.
+
+Once the new node is ready, each peer hands over 25 to 200 actors per second. An actor moves after one invocation has
+finished and before the next starts. The calls in its mailbox follow it to the new node. An actor that is in a
+transaction moves after the transaction has ended. Rebalancing does not move an actor if the move could lose data, stall
+or fail.
+
+Before an actor moves, its old and its new node compare only the schema of its class, and not the code. So if you deploy
+faulty code with an unchanged schema to a node, that node still gets its share of actors. To move those actors back,
+stop the faulty node.
 """
 
 from __future__ import annotations

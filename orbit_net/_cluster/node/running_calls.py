@@ -7,6 +7,16 @@ stop with it, while new calls keep arriving. So the default is 0. It does not wa
 A *plain* node needs its server for nothing else: it has no peers, etcd, Raft, transactions or ``on_deactivate``. Its
 server starts to drain during the wait, so that no new call arrives, and it allows a few seconds by default. The actor
 methods that are running or queued finish before that, because they may call the node's own services.
+
+A draining node goes through two periods:
+
+- While it waits for your calls: it keeps its actors, takes new ones, and accepts new calls. ``on_deactivate`` and
+  ``on_drain`` run only afterwards. It waits the whole time under steady short calls, or for a stream that never ends or
+  only polls ``draining``.
+- After that wait: it moves its actors. If no peer can take an actor, an invocation fails with ``AddressableNotFound``
+  instead of waiting for a host. If the directory has stopped too, as Raft does with its nodes, that takes 2 s.
+
+A plain node waits up to 5 s even if ``drain.handlers`` is less, and takes the extra time from the later stages.
 """
 
 # ruff: noqa: SLF001 - the server and the actors have no public interface for this

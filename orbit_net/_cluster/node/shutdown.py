@@ -1,4 +1,27 @@
-"""The graceful shutdown of a node: a sequence of steps, each with a timeout and a log line."""
+"""The graceful shutdown of a node: a sequence of steps, each with a timeout and a log line.
+
+An actor may shut down its own node. If the actor directly awaits the node's ``drain()`` or ``aclose()``, the call
+starts the shutdown, and returns without waiting for it to finish. A child task that the actor awaits waits for the
+method instead: see :mod:`orbit_net._base.aio.closing`.
+
+The stages, with their time limits:
+
+- Report NOT_SERVING, and warn if Raft has no quorum without this node: 1 s, which counts towards ``drain.notice``.
+- Keep serving, so that load balancers have time to react: ``drain.notice``.
+- Cancel the background jobs, and wait for their cleanup: ``server.cleanup_timeout``.
+- Wait for the open calls of your own services, except those that have registered ``on_drain``: ``drain.handlers``, by
+  default 0.
+- Transfer Raft leadership: ``drain.leadership``.
+- Move actors, and forward their invocations: ``drain.actors``.
+- Wait for methods that still run, then cancel them and move their actors: half of ``drain.calls``.
+- Stay up for other draining peers, whose ``on_deactivate`` may need this node: the rest of the budget, except for the
+  last stage's reserve.
+- Stop accepting calls and finish the open ones: the rest of the budget, but at most ``drain.calls``.
+
+The *budget* is the sum of ``drain.handlers``, ``drain.actors`` and ``drain.calls``. A tenth of ``drain.calls`` is
+reserved for the last stage. The warning of the first stage names the voters that are down, draining or behind. The node
+logs it, and ``Drain`` returns it in ``warnings``.
+"""
 
 from __future__ import annotations
 

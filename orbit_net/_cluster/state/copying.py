@@ -1,4 +1,18 @@
-"""Copies records into a state store, without ever overwriting a record that an actor already has there."""
+"""Copies records into a state store, without ever overwriting a record that an actor already has there.
+
+``orbit-net state copy`` copies all actors from an old store to a new one, and leaves them in the old store too. It
+never overwrites an actor's state: the new store must be empty, or hold only what an interrupted run of the command has
+copied.
+
+The command fails before it copies anything if it notices that a node is still using the old store. After copying, it
+compares both stores, and fails if an actor has changed during the copy.
+
+A copy becomes outdated if a node runs the application on the old store again afterwards. If you then configure the copy
+as that node's store, the node rejects the copy.
+
+A store that you restore from a backup gets a new identity, as a copy does. The restore records the new identity in each
+node's data folder.
+"""
 
 from __future__ import annotations
 

@@ -24,6 +24,12 @@ record also puts the batch's random ID into the key ``written``, for two reasons
   determine from the ID whether a write was its own.
 - etcd does not check its storage quota for puts in nested transactions, so saves alone would bypass the quota. The put
   to ``written`` is not nested, and so makes etcd check the quota for the batch.
+
+The store uses the directory's endpoints and credentials. Do not edit its values, whose form is fixed.
+
+Every save adds a revision to the history of the keys. The built-in key space compacts that history by itself. With
+``[security]``, the key space protects the store's keys. ``snapshot save``, and any request whose range includes those
+keys, must present a node's certificate or secret, or come from the node's own machine.
 """
 
 from __future__ import annotations

@@ -6,6 +6,12 @@ SQLite's recovery accepts each commit that it can read from the write-ahead log,
 cache: its process was killed before the sync, or the sync failed. After a failed sync Linux marks the pages clean, so
 no later sync writes them, and a power cut would lose every commit that follows. The log is therefore written again
 when the store opens, and after an I/O error. A checkpoint would serve too, but needs free space and waits for readers.
+
+When the first durable actor class is registered, the node creates ``state.db`` in its data folder. The database uses
+WAL mode with full synchronization. From then on, the node does not start if that file is empty, damaged or missing.
+
+Closing a node waits for the requests that are using the file, so the folder can be removed afterwards. If the disk
+hangs, the wait ends after ``state.timeout``, with a warning.
 """
 
 from __future__ import annotations

@@ -6,6 +6,44 @@ record's ``data``, so they are always saved together.
 A record is never removed: an actor that deletes its state writes a small tombstone instead. So a record's version
 number never starts over. If a commit is delayed until after a deletion, it fails its version check, and cannot bring
 the deleted state back.
+
+What every store does
+---------------------
+
+- A commit is atomic, and durable before it is acknowledged. Its size is limited.
+- Concurrent saves and loads are sent in batches, but each succeeds or fails on its own.
+- If the store rejects a transaction's commit because of one actor's record, it does not report which record. So the
+  caller's error lists all actors of that transaction.
+- If the store rejects a save that a reminder has caused, there is no caller, so the error is only logged.
+- A store in a newer format is rejected and left unchanged.
+
+A request to the store ends within ``state.timeout``. That time starts when the request is sent. Before that, the
+request may wait behind other requests for up to about another ``state.timeout``.
+
+After a failed save, the node either knows that nothing was saved, or does not know the outcome:
+
+- SQLite, PostgreSQL:
+  - Failure: any failure or timeout before ``COMMIT`` is sent.
+  - Outcome: not saved.
+- SQLite, PostgreSQL:
+  - Failure: the database rejects a row.
+  - Outcome: not saved.
+- SQLite:
+  - Failure: the disk is full.
+  - Outcome: not saved.
+- SQLite, PostgreSQL:
+  - Failure: any other failure or timeout after ``COMMIT`` is sent.
+  - Outcome: unknown.
+- Key space, etcd:
+  - Failure: no connection, or a rejected request.
+  - Outcome: not saved.
+- Key space, etcd:
+  - Failure: the store is full.
+  - Outcome: not saved if the node finds the actor's record unchanged. Otherwise unknown, because etcd applies the
+    request that fills it, and still reports an error.
+- Key space, etcd:
+  - Failure: no response to a request that was sent.
+  - Outcome: unknown, unless resending the request succeeds or shows that it was applied.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ This module presents the metadata as a mapping in which lookup and iteration dif
   program that looks up a name wants its value, wherever in the response it arrived.
 - Iteration lists only the trailers, and skips all headers. So a program that forwards or logs all metadata does not
   pass on the gateway's ``set-cookie``.
+
+A lookup never finds cookies, authorization headers or ``Location``.
 """
 
 from __future__ import annotations

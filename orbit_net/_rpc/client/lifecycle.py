@@ -55,8 +55,43 @@ exit waits 0.1 s more in case the status follows, and then cancels the call.
 
 A reply that another task reads does not shorten the wait; see :mod:`.unread`.
 
-Programs rely on these rules and their timers, so they must not change. ``docs/reference/client.md`` lists all the ways
-in which a call can end.
+Programs rely on these rules and their timers, so they must not change.
+
+Dropping the last reference
+---------------------------
+
+A call is cancelled if its request is still open, if it is server streaming, or if its requests come from an iterable.
+Otherwise it continues in the background: without a time limit, unless it is bidirectional and was read since its end.
+
+If a call continues after the program has dropped its last reference, the client discards the call's replies. After
+10 s, it cancels the call as soon as the discarded replies total 1 MiB. The call's finalizer only schedules its close on
+the event loop, because a finalizer may interrupt any code in any thread. The blocking API always cancels a call that
+the program no longer refers to.
+
+Further rules
+-------------
+
+Suppose that a call's status has arrived, but the program has not read it yet. If the connection ends at that point, the
+program still gets that status. But if the deadline expires at that point, the call fails, and the unread status is
+ignored.
+
+An exit that is still waiting after 30 s logs one warning to ``orbit_net.client``, which names the method and
+``aclose()``, and goes on waiting. That holds for any kind of call. An exit whose limited time of 30 s has ended logs
+its cancellation instead.
+
+``end()`` in a cancelled task ends the request only if the call outlives that cancellation. With the grpclib API it
+always does.
+
+A loop of ``end()`` calls lets other tasks run only in the first call, and not at all in a cancelled task. If those
+tasks change the collection of calls, iterate over a copy.
+
+No reply overtakes the end of the request. Once ``end()`` was called, or the request iterator has finished, a receive
+returns a reply only after that end is sent. So a reader may cancel the call on its last acknowledgement. The server can
+still get the end and the cancellation together, and cancel its handler first: only the status confirms an upload.
+
+The error of a block is raised even if a cancel scope is cancelled during its exit. If the connection ends while a call
+waits for a stream, the call waits for the next connection. A wait in ``recv_trailing_metadata()`` logs nothing, however
+long it takes.
 """
 
 from __future__ import annotations

@@ -7,6 +7,17 @@ Another task may be reading those replies. It cannot always be seen: it may be b
 started yet. So a drain keeps what it takes, and the reader receives from here, also after the call has closed. While a
 reader is known, a drain that has reached the limit waits for it. Otherwise it discards the rest, and a later receive
 raises an error at the gap.
+
+One task or thread may leave the block while another still reads the call. An exit that waits for the status then also
+waits for that reader's receive, and the reader's replies do not shorten the limited time. An error status is raised in
+both.
+
+While the reader is busy between receives, the client keeps its replies, and it can read them after the block. The limit
+is 4 MiB, or ``stream_window`` if that is larger. What happens at the limit depends on the reader:
+
+- If it has been in a receive since the exit began, the exit waits up to 30 s for its next receive.
+- Otherwise, or after that time, the client discards the further replies. A receive that reaches this gap raises
+  ``LocalProtocolError``.
 """
 
 from __future__ import annotations

@@ -8,6 +8,14 @@ fallback, and valid messages never need it.
 If a compiled JSON writer rejects a message, the message's own class serializes it to bytes, which are then parsed back.
 That round trip yields a valid message: for example, a field that held ``None`` now has its default. The compiled writer
 then converts this valid copy. :mod:`.json.uncompiled` has the JSON of classes that cannot be compiled at all.
+
+In what is sent, ``None`` in a plain field is unset. Of two members of a oneof the receiver keeps the one that is
+declared last. There is one exception: a betterproto2 message that has such a value and also an iterator in place of a
+list is rejected.
+
+For betterproto's classes, ``JsonCodec`` uses that library's own JSON, which differs further from ProtoJSON, and warns
+only of top-level keys. Those of betterproto 1 are written as ProtoJSON. A web server offers JSON for all classes of
+betterproto2, including those with pydantic, and for none of betterproto.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Source: gRPC's compression.md and PROTOCOL-HTTP2 "Message-Encoding". zstd is neither announced nor accepted unless it is
 configured, so what an endpoint accepts never depends on the packages that happen to be installed.
+
+A zstd message must be one frame. Its window may be 8 MiB, or as large as the size limit up to 128 MiB.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""A server interceptor that checks requests against their ``buf.validate`` rules, with protovalidate."""
+"""A server interceptor that checks requests against their ``buf.validate`` rules, with protovalidate.
+
+The check covers ``_pb2`` messages, and grpcio-style ``Servicers`` in a native server.
+
+The details hold the first 2 KiB of violations, so that they fit in the trailers. The status message names the first
+field and rule, counts the others, and contains no values. A request over 4 KiB reports only its first violation,
+because each costs time and memory.
+"""
 
 from __future__ import annotations
 

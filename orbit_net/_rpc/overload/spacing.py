@@ -58,6 +58,19 @@ If the prediction is wrong, six safeguards limit the harm:
 The last safeguard works like a countdown, which starts at 0.25 s. When a call first computes after an await, twice the
 duration is added to the countdown, up to the initial 0.25 s. A computation of 20 ms thus pays for 40 ms of spacing, so
 spacing continues only while the calls keep the loop about half busy.
+
+Limits
+------
+
+Calls still resume together in three cases, and a health check may then time out:
+
+- They are the method's first calls, so the server does not yet know how long it computes.
+- The await lasts more than 0.25 s. If no call has resumed by then, the server starts the remaining calls together.
+- Each call computes again and again, as a streaming call does. Spacing accounts only for the first computation.
+
+A probe for shared work lowers the goodput if the costs of calls vary widely. A handler that batches its calls needs a
+few batches to be recognised, so calls with short timeouts can expire in a burst. On trio, a healthy batch can take a
+third longer than without spacing.
 """
 
 from __future__ import annotations

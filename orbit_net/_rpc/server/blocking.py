@@ -1,4 +1,24 @@
-"""Runs service methods that are not ``async def``, either in a thread or on the event loop."""
+"""Runs service methods that are not ``async def``, either in a thread or on the event loop.
+
+Some plain ``def`` handlers are really async code, for example because they return a coroutine. The server runs a
+``def`` on the event loop if it has any of these signs:
+
+- It wraps an ``async def``.
+- Its return annotation is an async type, such as ``Awaitable`` or ``AsyncIterator``.
+- It implements a method with a streaming response, and nothing marks it as synchronous. A ``yield`` would do so, as
+  would a synchronous return annotation such as ``Iterator`` or ``list``. Without either, the server assumes that the
+  ``def`` returns an async iterator.
+
+Any other ``def`` starts in a thread, and stays there once it has returned a plain result. If it first fails there for
+lack of an event loop, the server moves the method to the event loop. It repeats the calls that have failed so, with a
+warning, so their earlier lines run twice. On the loop, a call deadlocks if it blocks on work that needs the loop. If
+the method then blocks the loop, the server moves it back to threads. If it fails there again, it moves to the loop for
+good.
+
+When a call is cancelled or its deadline passes, the call ends immediately. A handler that is still queued never starts.
+A running handler gets ``GRPCError`` when it next reads a request. A running generator is closed at its next ``yield``.
+A generator pauses while its client is slow.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Sends one message to many streams, and encodes and compresses it only once."""
+"""Sends one message to many streams, and encodes and compresses it only once.
+
+A subscriber with hooks on messages costs a copy and an encoding of its own.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,23 @@
 Some defaults depend on which services the server has. Orbit nodes and clients ping as often as every 10 s, even without
 calls, and send messages of up to 16 MiB. gRPC's usual defaults would reject both the pings and the messages. So a
 server permits them by default if it has a service from one of Orbit's own protobuf packages.
+
+Each frame of a streamed response allows one more ping, up to 100, because tonic pings while it reads a backlog.
+
+These limits of a server are rarely reached:
+
+- Request to a built-in health service, reflection or the nodes' handshake, also after decompression:
+  - Default: 8 KiB.
+- Status message in a record of ``CallLogging`` or in a span:
+  - Default: 16,384 characters.
+- Status message for a client that announces no limit on headers, as with Connect and gRPC-Web:
+  - Default: 262,144 characters.
+- Consecutive empty DATA frames:
+  - Default: 10.
+  - Setting: ``FloodLimits.empty``.
+- CONTINUATION frames per header block:
+  - Default: 64.
+  - Setting: ``FloodLimits.continuations``.
 """
 
 from __future__ import annotations

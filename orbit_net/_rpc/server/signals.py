@@ -1,4 +1,24 @@
-"""Graceful shutdown of a server on SIGTERM, SIGINT and Windows' Ctrl-Break."""
+"""Graceful shutdown of a server on SIGTERM, SIGINT and Windows' Ctrl-Break.
+
+The functions that watch signals also set the signal wakeup descriptor, unless the event loop has set one. In a
+subinterpreter, which receives no signals, ``serve()`` watches none. Nor does it under ``run_forever()``, where it is
+not the main task.
+
+``serve()`` respects an ignored SIGINT, unless it was already ignored when orbit_net's server was imported. A shell
+script starts its background jobs with SIGINT ignored, which is not the program's own choice.
+
+If an async handler calls ``time.sleep(30)``, the drain starts only after those 30 s. If the loop has not acted on a
+second signal within 2 s, the process logs a warning and exits without cleanup. Its status is 128 plus the signal's
+number. A loop that is blocked in a C function that never checks for signals needs SIGKILL.
+
+A signal to a process group arrives twice if the parent forwards it too. So a signal within 0.8 s of the first does not
+force that exit, and ``stop_on_signals`` ignores it.
+
+The worker processes of ``serve_workers`` ignore SIGINT and SIGHUP, because their supervisor handles those.
+
+As PID 1, once a server or node has served and stopped, the kernel discards SIGTERM again, so a cleanup can signal its
+own process group. To let a second signal end a slow cleanup, use ``docker run --init``.
+"""
 
 from __future__ import annotations
 

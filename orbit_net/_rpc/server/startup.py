@@ -8,6 +8,30 @@ SIGTERM stops the start-up by the mildest means that works:
 3. After :data:`STOP_TIMEOUT`, or on a second signal, the process exits without further cleanup.
 
 SIGINT needs none of this, because asyncio and trio already interrupt the main task for it.
+
+``orbit-net serve`` and worker processes handle SIGTERM while a lifespan or server factory starts, unless your program
+has its own handler. The lifespan's ``finally`` and ``async with`` blocks run, and may await. The exit status is 0.
+``signal.getsignal()`` still reports ``SIG_DFL`` there, and setting any handler of SIGTERM ends this handling.
+
+The effect of SIGTERM depends on what the start-up is doing:
+
+- The start-up is importing your module: The process ends at once, with status 143.
+- The start-up is at an ``await``: That ``await`` raises ``CancelledError`` on asyncio, and ``SystemExit`` on trio. If a
+  task group has tasks, trio cancels the group's block, and the group raises it.
+- The start-up waits in ``anyio.to_thread.run_sync``: The cleanup starts once the thread has returned. With
+  ``abandon_on_cancel=True``, or on asyncio before anyio 4.17, it starts immediately. Only on trio does
+  ``from_thread.check_cancelled()`` see the signal, and the cleanup's awaits then need a shield.
+- The start-up blocks the event loop, as ``time.sleep`` does: After 1 s, the blocking code raises ``SystemExit``.
+- The start-up has passed the lifespan's ``yield``: The node or server closes, and the lifespan resumes normally.
+- The start-up has not ended 10 s after the signal, or gets a second one: The process exits without further cleanup,
+  with status 143.
+- The start-up is blocked in a C function: The same, but a worker is killed only after the grace period. A lifespan that
+  has replaced the signal wakeup descriptor, as ``loop.add_signal_handler`` does, stops when that function returns.
+
+A worker thread's start-up is cancelled through an anyio cancel scope instead, so shield the awaits of its cleanup.
+
+Ctrl-C interrupts a lifespan as it does any main task of asyncio or trio. If its start-up or cleanup still runs 2 s
+after a second Ctrl-C, ``orbit-net serve`` exits with status 130.
 """
 
 from __future__ import annotations

@@ -1,4 +1,19 @@
-"""The supervisor of worker processes or threads on one address: start, restart, rolling restart and shutdown."""
+"""The supervisor of worker processes or threads on one address: start, restart, rolling restart and shutdown.
+
+Further rules:
+
+- A worker exits: it is replaced; a crash loses its connections.
+- Workers keep failing at startup: ``serve_workers`` raises ``ConfigurationError``.
+- SIGTERM, SIGINT: all workers drain within ``grace``.
+- A second SIGTERM or SIGINT: the workers stop immediately; a worker that is blocked is killed after 5 s.
+- SIGHUP: the workers are replaced one by one with new workers, which load the current code.
+- Several SIGHUPs during a restart: one more restart follows.
+- After SIGHUP, a new worker fails to start: the restart stops, and the old workers that were not replaced yet keep
+  serving.
+- After SIGHUP, a new worker is still starting after 30 s: a warning is logged; another SIGHUP kills that worker and
+  tries again.
+- The supervisor is killed: the workers drain and exit.
+"""
 
 from __future__ import annotations
 

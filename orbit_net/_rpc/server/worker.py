@@ -1,4 +1,13 @@
-"""The supervisor's handle on one server worker, which is a process or a thread."""
+"""The supervisor's handle on one server worker, which is a process or a thread.
+
+With ``serve_workers(threads=True)``, the workers call your server factory one after another, each in its own thread and
+with empty context variables. ``serve_workers`` checks for the GIL only after the factories have run, because a factory
+may import an extension that turns the GIL on. Each connection stays on one thread.
+
+A thread cannot be killed. If a worker's event loop is still blocked 10 seconds after the ``grace`` period has ended,
+the worker is logged and abandoned. Its connections stay open, and its calls still count towards a shared
+``ConcurrencyLimit``. As with ``serve()``, Python does not exit while a blocking handler is still running.
+"""
 
 from __future__ import annotations
 

@@ -19,6 +19,22 @@ collection is nearly due, a calling thread runs the collection itself.
 A finalizer can also run in the middle of an import. If it makes a blocking call, the import cannot finish until that
 call returns. An event loop that needed the same module would then deadlock. So the background event loops import no
 module during an ordinary call.
+
+Limits
+------
+
+- Deadlines: If a handler runs a function through ``to_thread``, that function's calls inherit the handler's deadline.
+- An exception that another thread raises in the caller's thread: It interrupts the caller and cancels its call within
+  0.1 s.
+- Request iterables: They may block. A client-streaming call iterates in the calling thread. A bidirectional call
+  iterates in a thread of its own.
+- Exit: Calls work in ``atexit`` hooks, and in threads that still run while the process exits. After the last hook,
+  calls raise ``ConfigurationError``.
+- Exit on Python 3.12: A bidirectional call in an ``atexit`` hook cannot take an iterable of requests. Early 3.12
+  releases start no thread there, so the first call of a process or forked child raises ``ConfigurationError``.
+- The calls of a finalizer in the loop's thread use a second event loop and a separate connection.
+- Such a finalizer gets ``ConfigurationError`` if it waits for a call that was already open, or calls a server that runs
+  on the blocked event loop. Under gevent, it gets that error for any call.
 """
 
 from __future__ import annotations

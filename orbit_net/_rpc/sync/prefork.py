@@ -3,6 +3,16 @@
 If a thread is waiting for the GIL during a fork from C, the child hands the GIL to that thread, which it does not have,
 and hangs before any code can notice. The loop's thread waits like that right after it has woken a caller, and a call is
 often the last thing that a site does on import. No hook precedes the fork, so in the master each caller waits instead.
+
+That wait adds about 0.3 s to the start, and at most 3 s. It cannot cover data that arrives later. With
+``--py-call-uwsgi-fork-hooks``, workers drop their copies of the master's connections, and with ``--lazy-apps`` they
+inherit none. With neither option, they keep unused copies of the master's sockets.
+
+A stream or future that the master has started fails in a worker, with an error that names the fork.
+
+From anyio 4.17 on, a worker without either option also inherits anyio's record of the master's idle threads, such as
+that of a credentials function. The worker's first use of orbit_net clears it. An ``anyio.to_thread.run_sync`` of your
+own before that can hang.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 The first call after a freeze can run before the event loop has polled a socket or a timer. At that moment a connection
 may look usable although the peer has closed it during the freeze, or although its idle timeout or keepalive is overdue.
 So the call is held back until the connection has caught up with its input and its timers.
+
+Before a channel uses a connection again, it checks whether a close or a GOAWAY has arrived, and whether the idle
+timeout has expired. A channel with ``permit_without_calls`` also sends keepalive pings between calls. If the freeze
+made it miss a ping, it pings the server after the freeze, and new calls wait for the response.
 """
 
 from __future__ import annotations

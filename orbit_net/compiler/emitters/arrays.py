@@ -1,4 +1,20 @@
-"""Chooses the repeated fields that are generated as ``array.array``."""
+"""Chooses the repeated fields that are generated as ``array.array``.
+
+You can assign an array, such as a NumPy array, to a repeated field of numbers. Encoding is fastest if the array's
+elements have the field's own fixed-width type, such as ``float32`` for a ``float`` field: the encoder then copies the
+array's memory in one step. Any other array is converted number by number.
+
+Encoding raises ``EncodeError`` if a number does not fit the field. It also raises ``EncodeError`` if the field holds
+raw bytes, such as ``memoryview(b"…")``, instead of an array of numbers.
+
+Decoding a field as an array does not change the encoding, the JSON or the equality of messages.
+
+Such a field has the annotation ``orbit_net.message.Array[float]``, and differs from a list in these ways:
+
+- Type checkers accept a NumPy array only for a field with this annotation.
+- Libraries that read annotations, such as pydantic, do not know the type.
+- The array cannot grow while a NumPy array wraps it.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,20 @@ classes.
 
 If the project or a descriptor set has its own copy of an Orbit file, that copy takes precedence, and is generated like
 any other file.
+
+When your proto imports one of Orbit's files, ``gen`` and ``load_protos`` normally use that file's classes from
+``orbit_net.proto``. They generate a second set of classes instead if the Orbit file:
+
+- is below one of your proto paths, or in a buf module;
+- is named as an input, as in ``orbit-net gen --out generated orbit/shared/node.proto``;
+- arrives already compiled: in a descriptor set, from ``--reflect``, or from protoc or buf to the plugin;
+- imports a file to which one of these cases applies.
+
+With a second set of classes, each message of the Orbit file has one class in ``orbit_net.proto``, and another in your
+generated code. Convert from one to the other with ``Other.parse(bytes(message))``.
+
+Generated code embeds the descriptors of its imports. So when an upgrade of orbit_net has changed Orbit's files,
+``gen --check`` reports that you must generate your code again.
 """
 
 from __future__ import annotations

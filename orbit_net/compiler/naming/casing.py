@@ -1,4 +1,14 @@
-"""Converts protobuf names to Python names, in the same way as betterproto2's plugin."""
+"""Converts protobuf names to Python names, in the same way as betterproto2's plugin.
+
+Names are split into words by these rules:
+
+- A capital letter starts a word: ``GetUser`` becomes ``get_user``.
+- In a run of capitals, the last one starts a new word if a lower-case letter follows it: ``HTTPStatus`` becomes
+  ``http_status``.
+- In the name of a field or rpc, digits start a word too: ``GetV2`` becomes ``get_v_2``.
+- As an exception, the name of a field or rpc is not split or changed if it already has an underscore, or has no capital
+  letter.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,32 @@
-"""The fallback rule, which names the protobuf declarations whose usual Python name is invalid or taken."""
+"""The fallback rule, which names the protobuf declarations whose usual Python name is invalid or taken.
+
+A name that is a keyword, is reserved or is already taken gets underscores appended until it is free. A name that starts
+with a digit, or with several underscores, is first changed to start with exactly one underscore.
+
+=========================================================  =====================================
+Proto                                                      Python
+=========================================================  =====================================
+``string from``, ``message None``, ``package aws.lambda``  ``from_``, ``None_``, ``aws.lambda_``
+the inherited attributes ``string load``, ``rpc Channel``  ``load_``, ``channel_``
+``string __x``, ``enum Level { LEVEL_1 = 0; }``            ``_x``, ``Level._1``
+``string _`` and ``string __``                             ``_`` and ``_0``
+``OrderStatus`` and the nested ``Order.Status``            ``OrderStatus`` and ``OrderStatus_``
+``rpc get_user`` and ``rpc GetUser``                       ``get_user`` and ``get_user_``
+``service Shop`` and ``service shop``                      ``ShopStub`` and ``Shop_Stub``
+the stubs of ``acme``, beside a package ``acme.services``  ``acme.services_``
+=========================================================  =====================================
+
+If two declarations would get the same Python name, one keeps it and the other gets a fallback. The first of these rules
+that applies decides which one keeps it:
+
+1. A package wins over a class or a stub module.
+2. The declaration that is spelled exactly that way in the proto wins.
+3. A declaration that needs no fallback wins.
+4. The less deeply nested declaration wins.
+5. The first in ASCII order wins.
+
+The order of the files does not matter.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Finds the modules of a buf project, from ``buf.yaml`` (v1beta1, v1 or v2) or ``buf.work.yaml``."""
+"""Finds the modules of a buf project, from ``buf.yaml`` (v1beta1, v1 or v2) or ``buf.work.yaml``.
+
+In a buf project, ``gen`` finds the buf modules by reading ``buf.yaml`` (v1 or v2) and ``buf.work.yaml``, and respects
+their ``includes`` and ``excludes``. To generate only one buf module and its imports, give that module's folder as the
+input.
+"""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ ROOT = Path(__file__).parents[3]
 PORT = 7300
 CALLERS = 64
 
-PAGE = (ROOT / "docs" / "tutorial" / "nodes.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "tutorial" / "index.md").read_text("utf-8")
 FILE = re.search(r"^```toml\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
 """The configuration of the page, which is made that of another node by its name."""
 BUSY = """

@@ -53,7 +53,7 @@ CONNECTIONS = {
     "_cluster/actors/links/link_pool.py": ["Actor links"],
     "_cluster/postgres/sockets.py": ["State in PostgreSQL"],
 }
-"""The modules that open connections, and their rows in the manual. A new one must use ``_cluster/silence.py``."""
+"""The modules that open connections, and their entries in ``_cluster/silence.py``, which a new one must use."""
 OPENS = re.compile(
     r"\b(Channel|ChannelFactory|ConnectionPool|NodeLink|open_socket|connect_tcp|create_connection)\((?!\")"
     r"|(partial|class \w+)\((Channel|ChannelFactory|ConnectionPool)\b"
@@ -63,12 +63,12 @@ EAGER = TransportConfig(keep_alive_interval=1, keep_alive_timeout=2)
 """Asks for more pings than any server permits."""
 
 
-def test_every_module_that_opens_connections_is_listed_in_the_manual():
+def test_every_module_that_opens_connections_is_listed_with_the_rule_for_silence():
     paths = (PACKAGE / "_cluster").rglob("*.py")
     found = {path.relative_to(PACKAGE).as_posix() for path in paths if OPENS.search(path.read_text("utf-8"))}
     assert found == set(CONNECTIONS)
-    manual = (Path(__file__).parents[3] / "docs/reference/nodes.md").read_text("utf-8")
-    assert [row for rows in CONNECTIONS.values() for row in rows if f"\n| {row} |" not in manual] == []
+    listed = (PACKAGE / "_cluster" / "silence.py").read_text("utf-8").replace("``", "`")
+    assert [row for rows in CONNECTIONS.values() for row in rows if f"\n- {row}:" not in listed] == []
 
 
 @dataclass

@@ -190,8 +190,9 @@ async def test_own_services_of_a_node_need_no_exemption():
 
 
 def test_documented_example_works_and_gen_notes_the_interceptor_once(tmp_path, monkeypatch, capsys):
-    page = (Path(__file__).parents[3] / "docs/grpc/validation.md").read_text("utf-8")
-    blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", page, re.DOTALL | re.MULTILINE))
+    page = (Path(__file__).parents[3] / "docs/grpc/interceptors.md").read_text("utf-8")
+    section = page.partition("\n## Validation\n")[2]
+    blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", section, re.DOTALL | re.MULTILINE))
     monkeypatch.chdir(tmp_path)
     Path("users.proto").write_text(blocks["proto"])
     Path("checked.proto").write_text(PROTO)

@@ -1,4 +1,8 @@
-"""An actor activation: its lifecycle, its mailbox, and the task that runs its turns one at a time."""
+"""An actor activation: its lifecycle, its mailbox, and the task that runs its turns one at a time.
+
+``slow_turn`` and ``max_turn`` also apply to ``on_activate``. The warning or the cancellation may come up to 25 % later
+than the configured time.
+"""
 
 from __future__ import annotations
 

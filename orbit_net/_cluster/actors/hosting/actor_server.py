@@ -1,4 +1,11 @@
-"""The actor host of one node: registered types, activations, their quota and idle deactivation."""
+"""The actor host of one node: registered types, activations, their quota and idle deactivation.
+
+One client's quota of activations is half of the actor slots that other actors are not using. For example, a client may
+activate 500 actors on an empty node with 1,000 slots. The client then has as many active actors as the node has free
+slots, and so has reached its quota. Once a client has reached its quota, each further activation evicts one of that
+client's idle actors. If none is idle, the node still accepts the activation, until the client has twice as many actors
+as there are free slots. The node then rejects that client's activations.
+"""
 
 from __future__ import annotations
 

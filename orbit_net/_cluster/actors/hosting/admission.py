@@ -14,6 +14,27 @@ re-entrant one waits in its own task.
 
 Usually no method is in quarantine and the loop is not busy, so checks 1 and 2 have nothing to do. To save two method
 calls, the code that starts a turn tests for that case itself (``quarantine.entries`` and ``pacer.is_open()``).
+
+Under overload
+--------------
+
+- A queued call does not start if its caller has cancelled it or has timed out meanwhile.
+- Under lasting overload, the node rejects (*sheds*) invocations that have waited too long, so that the others can
+  finish in time. A shed invocation fails with ``Overloaded``. It has not run, and is not retried.
+- At first, the node sheds each invocation that has waited for half of its timeout.
+- With load control off, ``max_mailbox`` still applies. To keep its lease, the node also makes calls wait once they have
+  held the event loop for 0.25 s in one pass.
+
+Suppose that ``Order.place`` calls ``Stock.reserve``.
+
+- The deadline of ``place`` never causes the nested call of ``reserve`` to be shed.
+- If calls of ``place`` keep missing their deadlines because ``reserve`` waits in a queue, the node that runs ``place``
+  limits how many calls of ``place`` run concurrently, and sheds the rest.
+- Some calls of ``place`` may avoid that queue, for example because they call ``reserve`` on another, idle actor. As
+  long as such calls succeed, the node does not limit ``place``, because a limit would reject them too.
+- The node can detect that wait in only two cases:
+  - The calls of ``reserve`` wait for this node's own event loop.
+  - All calls of ``reserve`` go to a single ``Stock`` actor, and wait in its mailbox.
 """
 
 from __future__ import annotations

@@ -1,6 +1,17 @@
 """Temporarily rejects calls of a method that has blocked the event loop for so long that the node lost its lease.
 
 This module does no I/O.
+
+Further rules:
+
+- A method that blocks the event loop for over 1 s is logged.
+- If a method blocks the event loop for so long that the node loses its lease, the call is retried at most once.
+- A method that has made the node lose its lease is also *backed off*: for a while, the node does not start that method
+  on that actor. The back-off grows with each further loss that the method causes:
+  - The first back-off lasts as long as the method blocked, but at most 5 s.
+  - The second lasts ten times as long as the method blocked, such as 200 s after a block of 20 s.
+  - Each further back-off is twice as long, up to an hour.
+- A reminder that blocks the event loop until the lease is lost is backed off in the same way, but on all nodes.
 """
 
 from __future__ import annotations

@@ -176,6 +176,12 @@ These invocations may run out of order:
   The limit is needed because a response may never come: a node may have failed unnoticed, or the invocation may be a
   long poll that the caller does not know to be re-entrant. An invocation that has already reached the new host's
   mailbox still keeps its place.
+
+Invocations of different callers are not ordered either, nor are those that differ in their argument ``via``.
+
+A retry waits at most ``connect_timeout`` for the responses on the old route, or 1 s if that route's node has drained
+and stopped. If a host freezes during its drain, a caller that is a node also waits only 1 s. A host that has vanished
+has ``connect_timeout`` to report what it has run.
 """
 
 from __future__ import annotations

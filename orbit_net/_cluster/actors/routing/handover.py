@@ -23,6 +23,9 @@ queries that peer again. The primary queries all peers again when the list of no
 A peer that refuses connections is not running, so it hosts nothing. A peer that does not respond may have crashed, or
 may only be partitioned. A node cannot distinguish the two, and presumes the peer dead after ``_TRIES`` queries have
 timed out. It then activates the actor, although a partitioned peer may still be running that actor.
+
+Each query waits ``connect_timeout``. A peer that runs Orbit-RS does not report its actors, so it is assumed to host
+none. This directory has no fencing tokens.
 """
 
 from __future__ import annotations

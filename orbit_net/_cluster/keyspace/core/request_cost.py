@@ -6,6 +6,28 @@ so it blocks every node, and does so again after each restart.
 
 The cost is checked only before a request is proposed to Raft. A request that is already in the Raft log is never
 rejected for its cost, so the check cannot change the result of applying a log.
+
+The default limits are:
+
+==============================================================================================  ==========
+Limit                                                                                           Default
+==============================================================================================  ==========
+keys that one transaction visits, not counting its largest range                                50,000,000
+bytes that one transaction returns, not counting its largest range                              2 GiB
+operations and comparisons in one transaction, including nested ones                            1,000,000
+with ``directory.protected``: keys that a client's range request or whole transaction visits    500,000
+with ``directory.protected``: bytes that a client's range request or whole transaction returns  64 MiB
+with ``directory.protected``: operations and comparisons in a client's transaction              10,000
+==============================================================================================  ==========
+
+The history's limit of 64 MiB counts only the bytes of keys and values. In memory, a full history takes about four times
+as much, or 256 MiB.
+
+A low ``limit`` does not always make a range request cheap. The request still visits all keys of its range if it has a
+sort order, a filter on revisions or a ``revision``.
+
+A large deletion is applied 1,000 keys at a time. The whole deletion still forms one revision, so other requests wait
+until it has finished.
 """
 
 from __future__ import annotations

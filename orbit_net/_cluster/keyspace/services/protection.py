@@ -15,6 +15,26 @@ stored keys:
 
 One rule does use a stored key. While the protection is being turned on node by node, some nodes still have leases with
 ordinary IDs. So a lease is also protected if a node's registration key is attached to it.
+
+These requests are accepted only from members or from operators, as listed. Other callers get PERMISSION_DENIED, which
+``authorize`` cannot override:
+
+- A put of a key under ``<directory.prefix>/``, or a deletion whose range includes such keys, also in any branch of a
+  transaction: members.
+- Revoking or renewing a node's lease, or attaching a key to it: members.
+- Granting a lease with a chosen ID from ``0x7fff000000000000`` up, as the leases of members have: members.
+- A put while the store is over three quarters of its quota, which others get rejected with etcd's "database space
+  exceeded": members.
+- Compaction and moving the leader: operators.
+
+The protection has these consequences:
+
+- Joining the directory means writing a protected key. So a program that is not a member, such as an embedded
+  ``ActorNode`` outside the Raft cluster, cannot join the directory.
+- A node that has been removed from Raft may keep writing protected keys until it has left the directory. It needs those
+  writes to hand over its actors.
+- A client's request has lower limits on its size and cost than a member's request. Many concurrent requests from
+  clients can still delay the nodes' own writes.
 """
 
 from __future__ import annotations

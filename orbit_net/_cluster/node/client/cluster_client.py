@@ -1,4 +1,14 @@
-"""Invokes actors from a program outside the cluster, through any of its nodes."""
+"""Invokes actors from a program outside the cluster, through any of its nodes.
+
+``connect`` opens a stream to each node that you list. If a node is down, the client stops using it immediately. If a
+node stops responding without closing its connection, the client stops using it after about 7 s. Invocations that were
+already sent to the unresponsive node wait for their timeout. Each client has a random node ID in the namespace
+``client``.
+
+A client from ``connect()`` retries a rejected invocation on another node, and avoids the rejecting node for 2 s. If the
+client knows no other node, it retries the same node every 0.25 s until the call's timeout. A call to a single node that
+is still starting therefore succeeds once that node has joined.
+"""
 
 from __future__ import annotations
 

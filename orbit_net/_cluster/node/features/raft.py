@@ -1,4 +1,13 @@
-"""Runs Raft on a node, to replicate either the program's own state machine or the built-in key-value store."""
+"""Runs Raft on a node, to replicate either the program's own state machine or the built-in key-value store.
+
+A node that has peers uses an election timeout of 1 to 2 s by default. An election should finish before a proposal times
+out, and before a lease expires, so the node shortens that default if necessary. For example, with
+``proposal_timeout = 2`` it uses 0.4 to 0.8 s:
+
+- The lower end is at most a fifth of ``proposal_timeout``.
+- With the ``raft`` directory, the lower end is also at most a tenth of ``directory.lease``.
+- The upper end is twice the lower end, and the range never drops below 150 to 300 ms.
+"""
 
 from __future__ import annotations
 

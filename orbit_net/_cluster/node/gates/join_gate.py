@@ -20,6 +20,12 @@ node to join. If the node has still not joined when the second ends, it rejects 
 
 This wait must leave the caller at least 1 s to retry on another node. So an invocation waits only if its deadline is at
 least 2 s after the node's start. With an earlier deadline, it is rejected immediately.
+
+A node that is outside the Raft cluster also rejects some invocations, but for another reason: its lookups are slow. A
+node is outside while it waits for ``members add``, or after it was removed. To look up an actor, such a node has to
+query the Raft members, which may take seconds. To let the caller try a faster node, a node outside the Raft cluster
+rejects the first attempt of an invocation that needs a lookup. If the caller retries on the same node, the node looks
+the actor up and forwards the invocation.
 """
 
 from __future__ import annotations

@@ -25,5 +25,5 @@ The nodes A, B and C have a lease of 10 s, and a firewall starts to block connec
    actors that A or B can host.
 4. The firewall is repaired, and A and B report success. C takes work again 10 s later.
 
-``docs/reference/nodes.md`` has the rules for users.
+``docs/cluster/node.md`` has the rules for users.
 """

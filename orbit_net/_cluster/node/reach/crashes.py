@@ -23,6 +23,15 @@ actors to the crashing node again, in two ways:
 - The peer may place new actors on that node.
 - With rebalancing, the peer may hand some of its running actors to the crashing node when that node rejoins. This does
   little harm: the peer has itself just restarted, so it runs few actors.
+
+A node on probation still gets an actor in two cases:
+
+- No other node can host the actor.
+- The call for a new actor arrives at the crashing node itself. That node places the actor as usual, and so may choose
+  itself.
+
+An exception that propagates out of ``async with OrbitNode(...)`` counts as a crash too. The count of crashes is cleared
+by a drain, by an ``aclose()`` that no exception has caused, and by ten minutes of uptime.
 """
 
 from __future__ import annotations

@@ -28,6 +28,38 @@ costs calls.
 It is not enough that the reports of failure have lost their majority. Suppose that C has withdrawn because A and B
 cannot connect to it. A then restarts, and for a while reports nothing. Only B still reports a failure, yet C is as
 unreachable as before. With one report of failure and none of success, C stays withdrawn.
+
+Times and limits
+----------------
+
+By default, each node checks its connections every 5 s. With default settings, a node starts to withdraw 10 to 25 s
+after its port is blocked, or within 40 s if only new connections are. If the blocked node is the key space's Raft
+leader, the other nodes lose their leases first.
+
+The wait before a return doubles with each repeated withdrawal, up to 32 lease periods. A withdrawal counts as repeated
+if it comes within 60 lease periods of the node's last return.
+
+A withdrawn node keeps only the actors whose type no reachable peer hosts. It also keeps the state that it stores for
+two-phase commit.
+
+These nodes never withdraw:
+
+- a node with ``withdraw = false`` under ``[directory]``, although peers that cannot connect to it still place new
+  actors elsewhere;
+- a node in a cluster of two, or with fewer than two peers that report. Clients report nothing, and a peer that has
+  never called the node may not either. Stop such a node yourself;
+- a node whose work no peer can take, or whose callers cannot connect to such a peer either;
+- a node that has no actor types and no Raft;
+- a node with wrong credentials, because it cannot fetch its peers' reports of the failed connections;
+- a node whose timers are late, or whose server rejects connections;
+- two of three nodes that are both blocked, because they cannot exchange their reports;
+- an Orbit-RS node.
+
+Behind a proxy that accepts connections for a node, its peers notice a fault only once their established connections
+fail.
+
+With the ``static`` directory, nodes do not check their connections, because a takeover is safe only with leases. An
+``ActorNode`` that you create yourself does not check connections either.
 """
 
 from __future__ import annotations

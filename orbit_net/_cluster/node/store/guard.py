@@ -14,6 +14,46 @@ Requests to the store must not rely on an outdated check. So a request waits for
 For example, suppose that a request or a check fails during a failover of the store. That failure forces a new check
 before any request reaches the new primary. The node's last save is one of that check's witnesses, so the check notices
 if the failover has lost that save.
+
+The identity
+------------
+
+A node with durable actors records the store's identity in the file ``store.json`` in its data folder. Every second, it
+checks that the store still has that identity. At startup and every minute, it also checks that its peers have the same
+identity.
+
+The effect of a wrong identity depends on when the node finds it:
+
+- With SQLite or PostgreSQL, a node compares the store with ``store.json`` while it starts. If the identities differ,
+  the node does not start.
+- In all other cases, the node finds the wrong identity only once it is running. For example, a store in the key space
+  or in etcd is checked only after startup, as is a store that was unreachable at first. The node then keeps running but
+  is not ready, and calls of its durable actors fail.
+
+The check has these further rules and limits:
+
+- If the nodes are connected to two different stores, they accept the one that more of them have recorded or use, and
+  reject the other. In a tie, both stores are rejected.
+- If a node rejects its store while peers are using the right one, the node leaves the durable actors to those peers. It
+  keeps rejecting its store even if those peers go down. Correct the node's configuration, and restart it.
+- A change of store goes unnoticed if all nodes restart together before any of them has recorded an identity in
+  ``store.json``. The reason is that a node without a recorded identity can compare its store only with its peers'
+  stores.
+- Emptying a store also deletes the record that holds its identity. A running node checks the identity whenever an actor
+  has no record, so it notices an emptied store before any actor starts empty.
+- If the store is swapped for another that has records of the same actors, only the periodic check of the identity
+  notices. The node may then use the wrong store for up to two seconds.
+
+Health
+------
+
+``status`` reports the store as slow after three checks in a row have taken 0.5 s or more. A node makes a test write to
+its store only at startup and after a failure. If the test write fails, the node repeats it until it succeeds. A node is
+never ready before its store has worked once. So if a deployment has a wrong address for the store, its first node never
+becomes ready, which halts the rollout.
+
+A node with a data folder also notices a rollback that happens while it is stopped, unless that folder is rolled back
+too. It records its latest save in ``.last-save.json`` when it stops, and every 10 s in case it crashes.
 """
 
 from __future__ import annotations

@@ -5,6 +5,25 @@ peers.
 
 A node hands over nothing if only its writes fail. It cannot know whether its peers can still write: an idle peer makes
 no test writes, and so reports a healthy store either way. Moving the actors to that peer might not help.
+
+Short outages add up towards the time after which a node withdraws its types, unless the store works for 30 s in
+between. So if a connection keeps failing and recovering, the actors move once, and do not move back and forth.
+
+Once the store has worked for 30 s without a failure, the node logs that it ``accepts actors of … again``. The actors
+that have moved return only by rebalancing.
+
+- Actors without durable state are not withdrawn.
+- A node withdraws a type only if a peer that can use the store hosts that type.
+- If the peers lose the store too, the node's types stay withdrawn. In that situation, the node takes a type back as
+  soon as either of these holds:
+  - The node can use the store again. It does not wait the usual 30 s.
+  - No peer hosts the type any more.
+- With the static directory, a node cannot remove a withdrawn type from the directory. So its peers keep sending calls
+  of that type to it. The node forwards each actor's next call to a peer, which then hosts the actor.
+- The static directory has no rebalancing. So a moved actor normally stays on the peer until its original node restarts,
+  even if the store works again.
+- With the static directory, once an actor has moved to a peer, only the version check of the actor's record protects
+  against a late save from the old host.
 """
 
 from __future__ import annotations

@@ -1,4 +1,24 @@
-"""The retry policy applied to one call: whether to retry, and after what delay (gRFC A6). Does no I/O."""
+"""The retry policy applied to one call: whether to retry, and after what delay (gRFC A6). Does no I/O.
+
+A *transparent retry* needs no retry policy, because the call has provably reached no handler:
+
+===============================================  ========  ==========================================
+The call…                                        Retries   gRFC A6 specifies
+===============================================  ========  ==========================================
+never left the client                            up to 20  no limit
+got REFUSED_STREAM, or was excluded by a GOAWAY  up to 5   one, which is too few when a proxy reloads
+===============================================  ========  ==========================================
+
+The first transparent retry is immediate, and the next three wait about 10, 30 and 90 ms. Each later one waits about
+250 ms.
+
+Transparent retries stop when their number reaches the limit above, or when the next delay would outlast the deadline.
+The attempt then fails with UNAVAILABLE, and the call's retry policy, if it has one, decides whether to try again.
+
+If the single request message of a call is too large for the retry buffer, the call still gets transparent retries, but
+no retries under its retry policy. That does not hold for hedged calls, which follow the buffer limits as gRFC A6
+specifies.
+"""
 
 from __future__ import annotations
 

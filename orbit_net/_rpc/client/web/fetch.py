@@ -1,4 +1,13 @@
-"""Carries gRPC-Web and Connect calls in Pyodide, over the ``fetch`` of a browser or another JavaScript runtime."""
+"""Carries gRPC-Web and Connect calls in Pyodide, over the ``fetch`` of a browser or another JavaScript runtime.
+
+Further rules:
+
+- A target that is only a path, such as ``"/api"``, is on the page's own origin.
+- The browser handles TLS, proxies and connections, so the channel is always ``READY`` and ``wait_for_ready`` has no
+  effect.
+- The browser drops metadata such as ``cookie``, joins repeated values with commas, and opens at most six HTTP/1.1
+  connections to an origin.
+"""
 
 from __future__ import annotations
 

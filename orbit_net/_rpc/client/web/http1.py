@@ -6,6 +6,20 @@ reason.
 
 Each connection has a reader task and a writer task. A call first tries to write its bytes itself, without blocking, and
 the writer task sends whatever the socket has not accepted.
+
+A server can shorten ``max_idle`` by announcing its idle timeout in the ``Keep-Alive`` header. The client then drops an
+unused connection 1 s before that timeout, or after half of the timeout if the timeout is below 2 s. For ``max_idle`` to
+follow nginx's idle timeout, make nginx announce it, as ``keepalive_timeout 2 2`` does for 2 s.
+
+- Over HTTP/1.1, cancelling a call closes its connection.
+- HTTP/1.1 has no keepalive pings. So on an HTTP/1.1 channel, the state ``READY`` means only that the last connection
+  attempt succeeded.
+- HTTP/1.1 has no GOAWAY frame, so a busy channel could stay with one server address for ever. The channel therefore
+  acts as if it had received a GOAWAY when the server closes a connection. It resolves the server's name again and opens
+  new connections, but at most once every 30 s. Calls that are in progress continue on their old connections, which no
+  longer count against ``max_connections``.
+- Over HTTP/1.1, the client checks an idle connection before it uses it. If the connection closes just after that check,
+  the call fails with ``UNAVAILABLE``. The exception is a GET request, which the client repeats.
 """
 
 from __future__ import annotations

@@ -1,4 +1,44 @@
-"""Chooses the protocol, codec and handler of each web request, or answers it directly."""
+"""Chooses the protocol, codec and handler of each web request, or answers it directly.
+
+Further rules:
+
+- With TLS, ALPN chooses between HTTP/1.1 and HTTP/2. In plaintext, the server recognises the version from the
+  connection's first bytes.
+- If you pass your own ``Credentials`` object to ``listen``, ALPN offers only HTTP/2 on that address.
+- A unary Connect call sends nothing before its handler ends. Its trailing metadata becomes headers with the prefix
+  ``trailer-``.
+- Over HTTP/1.1, a client-streaming method with a single reply does not send its headers at its first read, because
+  nginx stops forwarding an upload once the response has begun.
+- Over HTTP/1.1, a client cancels a call by closing the connection. If the client closes only its sending side of the
+  connection, the call is cancelled too.
+
+With a custom codec, the content types have its subtype in place of ``proto`` or ``json``.
+
+- An identity belongs to one request. With native gRPC, ``ServerStream.identify_peer`` records the caller's identity for
+  all later calls on the connection. For a web client, it records the identity only for the current request, because a
+  proxy may share one connection between users.
+- Error messages and metadata cannot inject headers or markup. They are escaped in headers, bodies and events, and
+  responses have ``x-content-type-options: nosniff``.
+
+Requests from other origins
+---------------------------
+
+- The server accepts only content types for which a browser first sends a CORS preflight, and it denies the preflights
+  of other origins. A browser sends the content types of HTML forms without a preflight, so the server rejects those
+  types with 415.
+- As an exception, the server accepts two kinds of ``POST`` that need no CORS preflight:
+  - a REST request without a content type;
+  - an upload, which may have any content type, including those of HTML forms.
+
+  For both kinds, the server checks the ``origin`` header itself. It rejects a request from another origin unless
+  ``cors_origins`` lists that origin by name. The wildcard ``*`` in ``cors_origins`` is not enough, because a browser
+  sends cookies with these requests.
+
+  A rejected upload gets 403. A rejected REST request gets 415. Both messages name ``cors_origins``.
+
+Without ``allowed_hosts``, a plaintext server without interceptors warns once if a page of its own origin calls it by a
+DNS name.
+"""
 
 from __future__ import annotations
 

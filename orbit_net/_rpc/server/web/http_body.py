@@ -1,4 +1,19 @@
-"""``google.api.HttpBody`` on REST routes: raw request and response bodies of any content type."""
+"""``google.api.HttpBody`` on REST routes: raw request and response bodies of any content type.
+
+Further rules:
+
+- If an upload's method streams its requests, the handler receives the body as one or more messages with up to 64 KiB of
+  data each. Every message also has the fields that the URL sets. A streamed upload cannot have a ``content-encoding``.
+- If the handler of a download fails midway, it is too late to send an error status, so the server cuts the response
+  off. A proxy that uses HTTP/1.0 notices the truncation only if the handler has set ``content-length``. The reason is
+  that in HTTP/1.0, complete and truncated responses both end with a closed connection.
+- If the ``filename`` in a download's ``content-disposition`` header is not ASCII, the server also sends it as
+  ``filename*``.
+- For a HEAD request, the handler of a streamed download is cancelled when it yields its first data. To keep a HEAD
+  request from reading the file at all, have the handler first yield an ``HttpBody`` that has only its ``content_type``.
+- If a HEAD request matches both the ``get`` route of a streamed download and a ``custom`` route for HEAD, the
+  ``custom`` route wins, so that no download is started. That holds even if the ``get`` route is more specific.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""A handler's access to the HTTP request and response of its call."""
+"""A handler's access to the HTTP request and response of its call.
+
+Further rules:
+
+- The headers and cookies that a handler has set are sent even if the call fails.
+- A call that fails with UNKNOWN or DEADLINE_EXCEEDED never gets the HTTP status that its handler has set. Without this
+  exception, a handler that sets 302 and then crashes or times out would seem to have redirected the client.
+- The handler's HTTP status is for REST and other plain HTTP requests, such as those of curl. Clients of gRPC, gRPC-Web
+  and Connect always get the status that their protocol requires. The server recognises a unary Connect client by the
+  header ``connect-protocol-version``, or by ``connect=v1`` in the query.
+- Cookie values are percent-encoded, so user input cannot add a header or an attribute.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,8 @@ resource as follows:
    the fields that the path sets, and ``allow_missing``, ``etag``, ``request_id`` and ``validate_only``. If just one
    field of the request remains, and it is a message, that field is the resource.
 3. In any other case, the mask's paths are relative to the request message.
+
+A derived update mask names a list or a map as a whole, and not entry by entry.
 """
 
 from __future__ import annotations

@@ -1,4 +1,25 @@
-"""Describes the Connect and REST routes of methods as an OpenAPI 3.1 document."""
+"""Describes the Connect and REST routes of methods as an OpenAPI 3.1 document.
+
+``gen --check`` checks the file of ``gen --openapi`` along with the generated code. The served document differs from the
+file in these ways:
+
+- It has the protos' comments only for code that ``orbit-net gen`` generated in its native style.
+- Its field names follow the setting ``json_proto_names``. Those in the file do not.
+- If the server is an ASGI application that is mounted under a prefix, the document's ``servers`` entry has that prefix.
+  A ``servers`` entry in ``openapi_patch`` takes precedence.
+- It includes the services that ``internal_services`` names. The file never has internal services.
+
+The protos are mapped as follows:
+
+- A method's main route: an operation whose ID is the method's full name.
+- Each further route: an operation whose ID adds a suffix, such as ``.connect`` or ``.get_v1_books``.
+- ``google.api.field_behavior``: ``required``, ``readOnly`` and ``writeOnly``. The server does not enforce them.
+- A stream: ``x-streaming``, and the schema of its messages in ``x-message``.
+- A map in a query: the style ``deepObject``. openapi-python-client ignores that style, so give it keys such as
+  ``labels[env]``.
+
+By default, the document's title lists the services.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Builds the API page: one HTML response with its script, its style and the OpenAPI document."""
+"""Builds the API page: one HTML response with its script, its style and the OpenAPI document.
+
+The page at ``docs_path`` takes credentials and headers for its calls. It supports streams and files, loads nothing from
+other hosts, and stores no credentials.
+
+The page works under any path prefix. If a REST route has the same path as the page, the server serves that route
+instead of the page.
+
+The page renders the protos' comments as Markdown, including tables. Images become links. HTML in a comment is shown as
+plain text, and so is a link whose scheme is not ``http``, ``https`` or ``mailto``. Requests and replies are always
+plain text.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,25 @@
 HTTP clients write the same value in different forms, such as ``true``, ``t`` or ``1``, and ``90s`` or ``1m30s``. This
 module accepts the common forms. A scalar in any other form goes unchanged to the JSON reader, which rejects it. An
 unknown enum name is rejected here, because the JSON reader would ignore it.
+
+JSON is in UTF-8. An unknown enum name is ignored like an unknown field, but fails the request with 400 in two cases:
+
+- The name is in the URL. Ignoring it could drop a filter, or address another resource.
+- The name is in the body of a PATCH request, and the server derives the update mask from that body. If the name were
+  ignored, the field would be in the mask but have no value, so the update would clear it.
+
+A ``Struct`` has no schema from which the server could take the types of its values. So for a ``Struct`` field named
+``extra``, ``extra.a=1`` sets ``a`` to the string ``"1"``. Likewise, ``extra.a[0]=1`` makes ``a`` an object with the key
+``"0"``, and not a list.
+
+On a route with ``body: "*"``, the body is the whole request message, and query parameters follow different rules:
+
+- If the path or the body sets a field that the query sets too, the path or the body wins.
+- There is one exception: a default value in the body, such as ``false`` or ``0``, does not win over a different value
+  in the query. The request fails instead. For example, ``?validateOnly=true`` with the body ``{"validateOnly": false}``
+  gets 400. Some clients write every field into the body, and their ``false`` must not turn a dry run into a real
+  change.
+- A request gets 400 if it sets two members of one oneof, or if its query gives a scalar field twice.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""Completes and sends the head of each web response, by the rules of RFC 9110 that all transports share."""
+"""Completes and sends the head of each web response, by the rules of RFC 9110 that all transports share.
+
+An error response has these additions for HTTP clients:
+
+- Each entry of the error's ``details`` also has its content as readable JSON, under the key ``debug``, if the server
+  knows the entry's message type.
+- If the details include a ``RetryInfo`` with a delay, the response has that delay in the header ``retry-after``.
+- A 401 response has a ``Bearer`` challenge in the header ``www-authenticate``, unless you set that header yourself.
+
+Google's REST clients send the query parameter ``$alt=json``. Such a request gets Google's formats:
+
+- An error is ``{"error": {"code": 404, "message": "…", "status": "NOT_FOUND", "details": […]}}``.
+- A stream is one JSON array. If the stream fails, the last element is such an error.
+"""
 
 from __future__ import annotations
 

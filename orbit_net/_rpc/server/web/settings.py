@@ -1,4 +1,22 @@
-"""The settings of a server's web protocols."""
+"""The settings of a server's web protocols.
+
+The access log has every web request, including those that reach no handler. It never contains a query string or a
+header. The status 499 means that the client disconnected before the response.
+
+``json_defaults`` also writes default values, such as ``0`` and ``[]``. Message fields, ``optional`` fields and oneofs
+are still omitted if they are not set.
+
+With ``WebSettings(json_strict=True)``, an unknown field or enum name fails the call with INVALID_ARGUMENT, in every
+protocol. That catches misspelled names, but also rejects a client whose protos are newer than the server's. Binary
+requests are not affected.
+
+With strict JSON, a REST route also rejects a query parameter that matches no field of the request, except for:
+
+- Google's system parameters: any name that starts with ``$``, and ``access_token``, ``alt``, ``api_key``, ``callback``,
+  ``fields``, ``key``, ``oauth_token``, ``prettyPrint``, ``quotaUser``, ``uploadType``, ``upload_protocol`` and
+  ``userIp``. Of these, only ``$alt=json`` has an effect.
+- API keys that ``openapi_patch`` declares with ``"in": "query"``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,37 @@
-"""TLS credentials of a channel or server: building the SSL context, and reloading rotated certificates."""
+"""TLS credentials of a channel or server: building the SSL context, and reloading rotated certificates.
+
+A reload that fails, or finds a certificate that has expired or is not valid yet, keeps the valid one and logs the
+cause. So does a server's reload of a certificate whose extended key usage lacks ``serverAuth``. With mutual TLS, a
+node's certificate also needs ``clientAuth``: a renewal that drops it is loaded with a warning. A chain whose issuing
+intermediate has expired is loaded with a warning, since peers may trust a newer one.
+
+When certificates are loaded
+----------------------------
+
+If you create a channel or server while no event loop is running, its constructor loads all certificates immediately. If
+you create it inside an event loop, the slow parts of the loading run in a thread instead:
+
+- Reading the files that a ``TlsConfig`` names, and loading its key and a small ``ca``:
+  - Runs: once, in the constructor.
+  - An error is raised by: the constructor.
+- Loading a client's system roots, or its ``ca`` of over 16 KiB:
+  - Runs: in a thread.
+  - An error is raised by: ``async with channel``. If you do not use ``async with``, calls fail with UNAVAILABLE.
+- All loading, if the ``TlsConfig`` has a ``provider``:
+  - Runs: in a thread.
+  - An error is raised by: on a channel, as for the roots; on a server, ``listen()``.
+
+You can use TLS under blockbuster, a tool that detects blocking calls on an event loop. It reports none of the work
+above, not even the constructor's reading of files.
+
+A bundle of root certificates is slow to load, so channels share a bundle that is already loaded. The bundle is loaded
+again if its files, or the environment variables that name them, have changed.
+
+There is one exception: a channel that has a client certificate or a ``provider`` loads its own copy of the roots. To
+have several such channels load their certificates only once, give them the same ``orbit_net.net.Credentials``.
+
+With the grpclib API, ``ssl=True`` loads the root certificates in the constructor, as grpclib does.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,18 @@
-"""The name of an actor on the command line: ``TYPE/KEY``, and the option ``--key-type``."""
+"""The name of an actor on the command line: ``TYPE/KEY``, and the option ``--key-type``.
+
+The ``state`` commands and ``invoke`` name an actor as ``TYPE/KEY``, or as ``TYPE`` if it has no key. A key that is not
+a string needs the option ``--key-type``. ``list`` prints that option for each actor that needs it.
+
+=======================================  ==========================================
+Key in Python                            Command line
+=======================================  ==========================================
+``"5"``                                  ``Wallet/5``
+``5``                                    ``Wallet/5 --key-type int``
+``Int32Key(5)``                          ``Wallet/5 --key-type int32``
+a ``UUID``                               its string, in lower case and with hyphens
+any, by the ``id`` in ``--json`` output  ``'Wallet/ann%20lee' --key-type id``
+=======================================  ==========================================
+"""
 
 import re
 from enum import StrEnum

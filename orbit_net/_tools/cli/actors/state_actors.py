@@ -1,4 +1,49 @@
-"""The commands of ``orbit-net state`` that list, show and repair actors through a running node."""
+"""The commands of ``orbit-net state`` that list, show and repair actors through a running node.
+
+``list``, ``show``, ``put``, ``delete`` and ``cancel-reminder`` work even if the actor's class cannot load the stored
+state. Of these five commands, only ``put`` needs a node that hosts the actor's type.
+
+``list`` prints the actors that have state or reminders, sorted by their ID as text. It reads the store page by page, so
+the output is not a snapshot of one moment.
+
+- ``--prefix`` selects the actors whose string key starts with that text. It needs a ``TYPE``.
+- ``--limit N`` stops after N actors, and prints the option ``--after ID`` with which you can continue.
+- With ``--json``, each line has ``id``, ``type``, ``key``, ``version``, ``size`` in bytes, and ``next_reminder``.
+
+``show --json`` prints a document such as this::
+
+    {
+      "id": "Wallet/ann", "type": "Wallet", "key": "ann", "version": 7, "schema": 1,
+      "state": {
+        "balance": "15",
+        "entries": [{"$type": "Refund", "amount": 5}],
+        "opened": {"$type": "Europe/Berlin", "$value": "2026-01-02T09:00:00+01:00"}
+      },
+      "reminders": {
+        "pay bob": {
+          "method": "pay", "arguments": ["bob", "50"], "due": "2026-03-01T08:00:00.000Z",
+          "every": 2592000.0, "failures": 3, "next_attempt": "2026-03-01T08:00:07.000Z",
+          "last_failure": "insufficient funds"
+        }
+      },
+      "problems": []
+    }
+
+Its fields are:
+
+- ``version``: grows with each save, not always by one.
+- ``schema``, ``state``: as stored, before ``upgrade_state``; ``state`` is null if it was deleted or never changed.
+- ``$type``: what JSON does not show: the class of a union member, a time zone, or ``tuple``. For a union member without
+  fields, it is ``as`` followed by the member's annotation.
+- ``$value``: the value that ``$type`` describes, if ``$type`` cannot be a field of the value itself. That applies to a
+  number, a string, an array, and a dictionary whose ``$type`` starts with ``as``. An object that has its own field
+  named ``$value`` is wrapped too.
+- ``every``: a reminder's period, in seconds.
+- ``last_failure``: the first 256 characters of the error that a caller of the reminder's method would get. It is kept
+  until the reminder succeeds, for up to 16 reminders of an actor.
+- ``problems``: the damaged parts of the record.
+- ``raw``: the text of the record, if it has damaged parts.
+"""
 
 import json
 import json as json_format

@@ -11,6 +11,12 @@ on this node, and ``_LINK_COST`` units otherwise.
 
 Even when its type is at its limit, a cohort with no running reminder may start one, so that every cohort makes
 progress. This exception ends when seven eighths of the capacity are in use.
+
+A reminder's method may run longer than the invocation timeout (30 s). After those 30 s, the reminder no longer counts
+towards these limits. Its duration is then limited only by ``actors.max_turn``. The number of such reminders is limited
+only by ``actors.max_actors``, because each one keeps an actor active.
+
+At most 512 reminders may be starting, of which 256 from one cohort.
 """
 
 from __future__ import annotations

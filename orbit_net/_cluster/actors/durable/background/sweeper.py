@@ -35,12 +35,24 @@ record ``#sweep``. One node then sweeps for the whole cluster, and another can c
 hint: if two nodes sweep concurrently, they merely repeat each other's reads.
 
 A small store is swept at every hourly check. In a large one, these waits follow a deletion in the worst case. Their sum
-is the bound that docs/reference/durable-actors.md promises:
+is the bound that docs/cluster/durable-actors.md promises:
 
 - 24 hours until the receipts expire, by the clock of the node that sweeps;
 - the rest of a running sweep, which may have passed the actor's record just before the receipts expired;
 - 12 hours until the next sweep is due, and one hour until a node checks;
 - the time that this next sweep takes to reach the record.
+
+A sweep reads about 128 records a second. The tombstone that remains has about 200 bytes. Older versions of a record can
+remain elsewhere:
+
+=================================================  ===================================================================
+Where                                              Until
+=================================================  ===================================================================
+your backups                                       you delete them
+the history of the key space or of etcd            it is compacted. A quiet key space can take long to reach its limit
+Raft's log and snapshot, with the key space        a snapshot is taken after that compaction
+free pages and logs of SQLite, PostgreSQL or etcd  they are reused, or you vacuum or defragment the database
+=================================================  ===================================================================
 """
 
 from __future__ import annotations

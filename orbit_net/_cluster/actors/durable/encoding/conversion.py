@@ -1,4 +1,37 @@
-"""The types and helper functions that all converters between Python values and JSON values share. No I/O."""
+"""The types and helper functions that all converters between Python values and JSON values share. No I/O.
+
+Both the sender and the receiver check the values. They are converted by these rules:
+
+- The JSON of an object has the name of its class under the key ``"$type"`` in two cases:
+  - The JSON could be mistaken for another member of the union, for example because two classes have the same fields.
+  - The object is a result that is returned to a proxy.
+- In state, a value keeps its type even if another member could hold an equal value. For example, ``[1]`` in a
+  ``list[float] | list[int]`` stays a list of ``int``.
+- If a value would be read back as something that does not equal it, that is an error.
+- A value is read back as the type of its annotation. A tuple in a ``list`` field becomes a list. An ``IntEnum`` in an
+  ``int`` or ``Any`` field becomes an ``int``.
+- If the JSON of an object has fields that its class lacks, those unknown fields are kept. But if they come from a
+  caller that does not have the actor's class, such as ``orbit-net invoke``, they are an error.
+- A ``defaultdict``, ``Counter`` or ``OrderedDict`` becomes a ``dict``, except in a state field whose
+  ``default_factory`` makes one.
+- The arguments of a reminder normally keep their exact types, because they are stored in the same way as state. But
+  some values cannot be stored as state, such as ``{1: 2}`` for a parameter of type ``Any``. If a reminder has such an
+  argument, all its arguments are converted as in an ordinary call, and may lose their exact types. For example,
+  ``{1: 2}`` arrives as ``{"1": 2}``.
+- If the JSON of a google.protobuf message has fields that the message's class lacks, the runtime adds a hidden binary
+  field to the message, in order to keep track of those unknown fields. Such a message does not equal a newly built
+  message with the same values.
+- When a dataclass object is received, the receiver rebuilds it, so its constructor and ``__post_init__`` run again.
+- A field declared as ``balance: Annotated[int, stored_as("credit")]`` is called ``credit`` in JSON: in state,
+  arguments, results, ``upgrade_state`` and the ``state`` commands. ``stored_as`` works in a dataclass, ``TypedDict`` or
+  ``NamedTuple``, but not for a protobuf field or a parameter.
+- These rules apply only to subclasses of ``Actor``. For other actor classes, annotations are ignored, and the values
+  must be JSON values.
+
+In a union, a dictionary key, a boolean or a tuple may be read back as an earlier member that can hold an equal value.
+For example, the key ``1`` in a ``dict[Decimal | int, str]`` becomes ``Decimal(1)``. The first save of such a value logs
+a warning.
+"""
 
 from __future__ import annotations
 

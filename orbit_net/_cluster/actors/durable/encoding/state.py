@@ -6,6 +6,34 @@ three consequences:
 - The next turn sees exactly the state that a new activation would see.
 - A failed turn leaves no change behind, because its object is discarded.
 - No state object is shared with another turn or actor.
+
+``self.state`` is available in methods, ``on_activate`` and ``on_deactivate``. A task that a method starts can use it
+only until the end of that turn.
+
+The state is saved by value. So if it refers to one object twice, the next turn sees two separate objects.
+
+The runtime saves only state that would be read back unchanged. If a turn leaves any of the following in the state, it
+saves nothing, and fails with an error that names the field:
+
+- A value that does not fit its annotation.
+- A value or dictionary key that, once saved and read back, would not equal the original.
+- A dictionary key that is not a string, in a field annotated with ``Any``.
+- A value that the class's ``__post_init__`` rejects or changes.
+- An attribute that is not a field, such as ``paid = False`` without an annotation.
+
+Two kinds of attribute are allowed although they are not fields. One is a ``cached_property``. The other is an attribute
+that ``__post_init__`` derives from the fields, as long as it has the value that loading the state would give it.
+
+A field's default value is not saved until the actor's state first changes. The first turn that changes any field saves
+the defaults too. Assigning a field counts as a change here, even if the field keeps its value.
+
+For example, take a state class with ``limit: int = 100``, and an actor whose methods have only read the state. Nothing
+is stored for ``limit``, so if you change the default to 200, that actor shows 200.
+
+A default that differs each time, such as ``default_factory=uuid4``, is saved even if the state does not change. It is
+saved by the first turn that uses the state and is not ``@reentrant``. A default that changes rarely, such as
+``date.today``, counts as constant, with a warning only if it changes while the node runs. Assign such a field in a
+method.
 """
 
 from __future__ import annotations

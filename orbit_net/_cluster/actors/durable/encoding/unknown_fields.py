@@ -7,6 +7,42 @@ see :mod:`message_fields`.
 A copy of an object, such as one from ``dataclasses.replace``, inherits the object's unknown fields. A newly constructed
 object has none. There is one exception: if a turn replaces the whole state with a new object, that object inherits the
 top-level unknown fields of the old state.
+
+What old code does with an object decides what happens to its unknown fields:
+
+- Changes or moves it: They stay with the object.
+- Copies it with ``dataclasses.replace``, ``_replace``, ``copy.copy`` or ``copy.deepcopy``: They pass to the copy, like
+  all other fields.
+- Calls the constructor, even with the old object's values, as in ``Invoice(**asdict(old))``: They are not in the new
+  object, so new code sees their defaults.
+- Copies a message of Google's protobuf library: They pass to the copy. ``target.CopyFrom(source)`` and
+  ``target.Clear()`` drop the unknown fields that ``target`` had before.
+- Copies a ``TypedDict``: They are not in the copy. The node logs a warning if the copy replaces the original in the
+  state. Change a ``TypedDict`` in place.
+- Passes or returns it to another ``Actor``: They go with the object.
+- Reads it in a client, or in an actor whose class does not derive from ``Actor``, and sends it back: They are lost, and
+  the caller's proxy logs a warning. Upgrade such callers first.
+- Removes it: They are dropped.
+- Assigns a newly built object to ``self.state``: The state's top-level unknown fields pass to the new object. Nested
+  objects follow the rules above.
+- Calls ``delete_state()``: They are all dropped, including the state's top-level ones.
+
+Arguments can gain fields during a rolling upgrade too:
+
+- A node with the old code accepts an argument's new field from a typed actor proxy, such as the one that
+  ``actor(Wallet, key)`` returns. The old method does not use the field, so its value is lost unless the method stores
+  the whole argument in the state. In an untyped call, the node rejects the field as a possible misspelling.
+- A call may be repeated with the same idempotency key by a caller that runs the other version of the code. Say that an
+  old caller sends ``Payment(5)``, and a new caller sends ``Payment(5, note="")``, where ``""`` is the new field's
+  default. It does not matter which caller comes first. The outcome depends on the code of the nodes that host the actor
+  during the two calls:
+  - If a node with the new code handles at least one of the two calls, the actor recognises the repetition.
+  - If nodes with the old code handle both calls, the repetition is rejected, because its arguments seem to differ.
+
+  If the new caller sends a ``note`` other than the default, the arguments do differ, so every node rejects the
+  repetition.
+
+- A method may gain a parameter with a default. A node with the old code rejects a call that passes that parameter.
 """
 
 from __future__ import annotations

@@ -8,6 +8,12 @@ To detect this case, the nodes keep a *mark* in the record ``#clock``. When a no
 retry of a failed reminder, it advances the mark to the current time on its clock. So if a node finds the mark more than
 10 s in the future, the clock has gone back. The node then reads the records of all actors with pending reminders once,
 to find the stranded reminders.
+
+Nodes poll the store for due reminders every second, and use their wall clocks for that. So if a node's clock jumps
+ahead, reminders fire early. When the clock is set back:
+
+- Periodic reminders, and retries of failed ones, resume within about 20 s, even if the node was restarted.
+- A one-off reminder that was set while the clock was ahead keeps its due time, and so fires late.
 """
 
 from __future__ import annotations

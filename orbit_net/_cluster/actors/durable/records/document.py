@@ -1,6 +1,6 @@
 """The stored form of an actor: one JSON document with its state, reminders and receipts. No I/O.
 
-docs/reference/durable-actors.md has an example. All times are milliseconds since the epoch, and empty sections are left
+docs/internals/formats.md has an example. All times are milliseconds since the epoch, and empty sections are left
 out. The fields are:
 
 - ``state``: The actor's state. It is null if the state was deleted or never changed.

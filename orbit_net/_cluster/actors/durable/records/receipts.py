@@ -74,6 +74,26 @@ Receipts of deleted state
 A table normally drops old receipts only when it gets a new one, since a key that stays longer still prevents a second
 run. But a result may hold personal data that a deletion was meant to erase. So the receipts up to a deletion *expire*
 after 24 hours, also if the actor has new state by then. The record keeps the time of the deletion for that purpose.
+
+Nested calls and keys
+---------------------
+
+- Suppose that a turn calls other durable actors, fails to save, and runs again, so that it repeats those calls. A call
+  that changed state the first time is not applied again, and returns its first result. A call that only read has left
+  no receipt, and runs again.
+- If a retry arrives after the call's receipt has expired, the actor cannot know whether the call was applied, so the
+  retry fails with ``SaveInDoubt``.
+- To judge whether a receipt may have expired, the actor uses the time of the call, which comes from the caller's clock.
+  So a caller whose clock is wrong may get ``SaveInDoubt`` sooner. A wrong clock affects no other caller, and never
+  makes a call apply twice.
+- Arguments are compared by value, so ``Decimal("1.0")`` equals ``Decimal(1)``.
+- A method may have made nested calls before it failed. When you repeat the outer call with its key, the nested calls
+  that succeeded the first time are not applied again.
+- When you repeat a failed call with its key, the method must make its nested calls with the same arguments as the first
+  time. A nested call with other arguments fails.
+- Timestamps and UUIDs in a nested call's arguments are an exception: they may differ, because a method typically
+  generates them in each attempt. The exception applies only if you repeat the outer call with its original arguments.
+- A call with an idempotency key causes a save even if it only reads the state, because the key has to be stored.
 """
 
 from __future__ import annotations

@@ -51,6 +51,45 @@ A node loads no actor of a type until the type is *admitted*, which means that t
 ``#schema/Type``. That record changes only by compare-and-swap. So if two nodes try to change it concurrently, one
 node's write fails. That node reads the record again, and compares its own schema with the one that the other node
 wrote.
+
+Further rules
+-------------
+
+The check also makes a separate comparison with the most recently deployed class, even if that deployment was a
+rollback. Only the most recently deployed class matters for these four questions:
+
+- What was removed?
+- What was renamed?
+- Do callers that still run the deployed code keep working?
+- Can you roll back to the deployed code?
+
+These cases need care:
+
+- If an actor's state cannot be read, each call of that actor fails with an ``InvocationFailed`` that names the field.
+  The record stays as it is. The actor works again with code that can read the record, or after a repair.
+- If you raise ``schema_version`` and have an ``upgrade_state``, you may reuse a removed field's name: the node trusts
+  that hook to drop the old values.
+- If an actor type has no stored actors, no change of its class keeps a node from starting.
+- Raising ``schema_version`` does not help with a change to reminders, because ``upgrade_state`` converts only the
+  state, and not the stored reminders.
+- A field that gets both another name and an unrelated type, such as ``cents: int`` to ``price: str``, counts as
+  removed. The node only warns.
+- Stored reminders contain arguments, so a change of a method's parameters can break them. A node therefore reads the
+  stored reminders, to find out which methods they call. It checks the parameters of only those methods.
+- A node does not read all stored reminders if more than about 10,000 actors have reminders. Since any method might then
+  have a reminder, the node checks the parameters of every method. It then reports a change only if the change would
+  keep the node from starting (the verdict *stops*).
+
+With the verdict *stops*, opening the node normally raises a ``ConfigurationError``. In three cases the check cannot run
+while the node opens:
+
+- The store is in the key space or in etcd.
+- The store is down when the node starts.
+- The class is registered after the node has opened.
+
+In these cases the check runs as soon as it can, and always before any actor of the type runs a method. If it finds a
+change with the verdict *stops*, calls of those actors fail with the check's message. An ``OrbitNode`` also shuts down,
+and raises the error from ``wait_ready`` and ``run``.
 """
 
 from __future__ import annotations

@@ -2,6 +2,19 @@
 
 A migration skips each record that is already in the current schema. So an interrupted migration needs no saved
 position, and simply runs again from the start.
+
+Further rules:
+
+- A migration saves each outdated actor as a repair does, without calling the actor's methods.
+- The node to which you send the command must host the type. The command is rejected while another node that hosts the
+  type has a different version of the class, or does not respond.
+- At the end, the migration *retires* the earlier schemas: it records that no actor is stored in them any more.
+  ``orbit-net status`` then no longer reports that actors "may be stored in other schemas".
+- No schema is retired if an actor fails to migrate, or if a node with a different version of the class has started
+  during the migration.
+- A migration leaves two things as they are: the stored values of removed fields, and the arguments of stored reminders.
+  If any of these remain, the schema check still needs the earlier schema that describes them. The migration then keeps
+  that schema for the check, and reports how many schemas it has kept.
 """
 
 from __future__ import annotations

@@ -69,6 +69,47 @@ retroactive, so a step that was optional in an earlier deployment stays optional
 
 orbit_net 0.4.0 records no steps in the history. For a type that was stored by that release, a node has to guess them:
 see :mod:`.guessed_steps`.
+
+When an old record fails
+------------------------
+
+If an upgrade step is deleted while an idle actor still needs it, the class would misread that actor's record. So the
+record is not read: a call, a repair or a migration of that actor fails, and the record stays as it is.
+
+A record of an older version fails in this way only in the following cases:
+
+- The current class lacks an upgrade step that an earlier class had. Nodes notice this because they keep a list of the
+  class's steps in the store, even after a migration. A step is listed if it works with a field's old value, as a
+  division of a balance does. A step is also listed if it sets a field to something other than its default.
+- An upgrade step tests for the wrong version number. The argument ``version`` of ``upgrade_state`` is the version to
+  convert *from*, so version 2 of a class must test ``if version == 1``. If it tests ``if version == 2`` instead, the
+  step never runs, and a stored state of version 1 stays untouched.
+- The class has ``strict_upgrades = True``, and an upgrade step is missing.
+- The class has ``strict_upgrades = True``, and ``upgrade_state`` leaves the value of a renamed field under its old
+  name.
+
+A node may not know that an upgrade step is missing. The store records a step only when code with that step runs on the
+store. So if you skip a release or restore an older backup, the store may have no record of the step.
+
+Suppose that the current class has no upgrade step for some version, and the store has no record of one either. The node
+cannot know whether a step was deleted or never needed, so ``strict_upgrades`` decides. With that setting, every version
+needs a step, so the old records that would pass through the missing step fail. Without it, the node logs a warning, and
+uses the values as ``upgrade_state`` returns them.
+
+The probe has these limits:
+
+- Any use of a value counts as an upgrade step, even in an ``assert``, a formatted log line or ``json.dumps``. The
+  reason is that the probe ends at the first use, so the node cannot see whether the hook would go on to convert
+  anything.
+- Suppose that you remove a step's only use of a value, or move that code into another upgrade step. The node then
+  concludes that a step was deleted, and does not read the old records that need the step. So migrate the stored actors
+  first.
+- Once the probe sees an upgrade step use any value of the old state, the node trusts that the whole step is right and
+  complete. Only ``strict_upgrades`` adds a check of renamed fields.
+
+A line outside the version branches looks like a step for every version, and so hides the deletion of a real step. A
+DEBUG log line is not formatted at a higher log level. If it was the only use of a value in a step, that step can then
+count as deleted.
 """
 
 from __future__ import annotations

@@ -1,6 +1,24 @@
 """Applies an operator's change to an actor's stored record, such as ``orbit-net state put``.
 
 The change is made to the stored JSON, so an operator can also replace a state that the actor's class cannot read.
+
+Before a repair starts, it waits in the actor's mailbox like a call. So if a method of the actor never returns, the
+repair waits until ``actors.max_turn`` cancels that method.
+
+- ``put`` takes a JSON document in the form that ``show --json`` prints. It reads the fields ``state`` and ``schema``,
+  and ignores the document's reminders.
+- If the document has no ``schema``, its state must be in the class's current form. If it has an older ``schema``, the
+  state passes through ``upgrade_state``.
+- ``put`` replaces the whole state, and is not a patch: a field that you omit gets its default. To guard against
+  accidents, ``put`` rejects a document that omits a top-level field whose stored value differs from the default. In
+  nested objects and protobuf messages, it only prints the values at risk, so edit the whole output of ``show --json``.
+- ``put`` rejects a field that the class does not have. The exception is a field that the stored state already has with
+  the same value, as it may after a rollback.
+- To copy one actor's state to another actor, remove ``id`` from the document before you ``put`` it.
+- A repair keeps the actor's stored idempotency keys, so a repeated call is still recognised.
+- ``put`` and ``delete`` discard damaged data in the actor's record, and report what they have discarded. That may be
+  the idempotency keys, a reminder or the whole record.
+- The node that receives the command logs a warning with the operator's address.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ responds.
 
 The logic is in :mod:`decisions` and :mod:`locks`, which do no I/O. This module reads the clock, calls the actor and
 waits for the store.
+
+To fire a reminder, release a transaction's lock or apply a repair, a node invokes an internal method of the actor:
+``_orbit_remind``, ``_orbit_release`` or ``_orbit_repair``. When a node invokes one of these methods, your ``authorize``
+hook is not called. When a client invokes one, the hook is called. A client's invocation of ``_orbit_repair`` is always
+rejected.
 """
 
 from __future__ import annotations

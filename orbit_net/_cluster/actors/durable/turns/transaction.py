@@ -9,6 +9,33 @@ transactions serializable.
 
 Participants also lock themselves for the transaction (:mod:`.locks`), but only to make the version check fail less
 often. Correctness does not depend on the locks, so a lock may safely expire at any time.
+
+Rules
+-----
+
+- The transactional method runs again in three cases: its transaction conflicts with another, transactions wait for each
+  other in a cycle, or one of the participating actors is lost. In a conflict, the older transaction wins.
+- A timer that an actor sets within a transaction starts only when the transaction commits. This also holds for an actor
+  without state.
+- A timer that a ``@reentrant`` method sets starts only when that method returns.
+- A transactional method that is called within a transaction joins that transaction.
+- A transaction locks each actor that it calls. The locks expire, so that the actors are unlocked even if the actor that
+  started the transaction is lost with its node. A lock lasts 2 s in the transaction's first attempt, even if the
+  transaction is still running.
+- A slow transaction that outlasts its locks still commits, unless another call has changed its actors meanwhile.
+- A transaction that is retried gets longer locks. Each lock then lasts the usual 2 s, plus twice the duration of the
+  longest earlier attempt. After an attempt of 5 s, for example, the locks last 12 s. No lock lasts longer than 60 s.
+
+An ordinary method may call a transactional method of its own actor, such as ``self.pay()``:
+
+- As soon as ``pay`` calls an actor, a transaction starts. The transaction lasts until the end of the turn, so it also
+  covers the calls that the ordinary method makes after ``pay`` has returned.
+- If that transaction conflicts with another, the whole turn runs again, including the ordinary method.
+- If ``pay`` raises after it has changed any actor's state, reminders or timers, the turn fails with
+  ``TransactionAborted``. The turn fails even if the ordinary method catches the exception from ``pay``.
+- If ``pay`` raises before any change, the ordinary method can catch the error and continue.
+- To detect a change, the runtime compares the state before and after ``pay``. State that does not fit its annotations
+  cannot be compared, and counts as changed. With such state, an exception from ``pay`` always fails the turn.
 """
 
 from __future__ import annotations

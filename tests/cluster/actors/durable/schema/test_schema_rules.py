@@ -20,7 +20,7 @@ from orbit_net.actors import Actor, stored_as
 from support import stored_actors
 from support.everything.everything.v1 import Everything
 
-REFERENCE = Path(__file__).parents[5] / "docs" / "reference" / "schema-rules.md"
+REFERENCE = Path(__file__).parents[5] / "docs" / "cluster" / "changing-actors.md"
 
 
 def actor_schema(state, **members):
