@@ -114,7 +114,7 @@ API is pinged at most every 450 s, and only while a call is open.
 - PostgreSQL has no pings. TCP keepalive probes start after ``keep_alive_interval``, and four of them are spread over
   ``keep_alive_timeout``. The PostgreSQL URL can set other times. When a request exceeds ``state.timeout``, the node
   closes that request's connection and all idle connections.
-- With the defaults, an attempt whose packets are lost ends within 5 s, and the next starts at most 6 s later.
+- With the defaults, a connection attempt whose packets are lost ends within 5 s. The next starts at most 6 s later.
 """
 
 from __future__ import annotations

@@ -16,16 +16,15 @@ stored keys:
 One rule does use a stored key. While the protection is being turned on node by node, some nodes still have leases with
 ordinary IDs. So a lease is also protected if a node's registration key is attached to it.
 
-These requests are accepted only from members or from operators, as listed. Other callers get PERMISSION_DENIED, which
-``authorize`` cannot override:
+Only operators may compact the store and move the leader. Only members may send these requests:
 
-- A put of a key under ``<directory.prefix>/``, or a deletion whose range includes such keys, also in any branch of a
-  transaction: members.
-- Revoking or renewing a node's lease, or attaching a key to it: members.
-- Granting a lease with a chosen ID from ``0x7fff000000000000`` up, as the leases of members have: members.
-- A put while the store is over three quarters of its quota, which others get rejected with etcd's "database space
-  exceeded": members.
-- Compaction and moving the leader: operators.
+- A put of a key under ``<directory.prefix>/``, or a deletion whose range includes such keys. That also holds within any
+  branch of a transaction.
+- Revoking or renewing a node's lease, or attaching a key to it.
+- Granting a lease with a chosen ID from ``0x7fff000000000000`` up. The leases of members get these IDs.
+- A put while the store is over three quarters of its quota. Others get etcd's "database space exceeded".
+
+Other callers get PERMISSION_DENIED, which ``authorize`` cannot override.
 
 The protection has these consequences:
 

@@ -18,19 +18,15 @@ Several routes may match one URL. A method's gRPC path wins over all REST routes
 such as ``health_path``. Among REST routes, the order in the protos does not matter. The server chooses as Envoy's
 gRPC-JSON transcoder does:
 
-- A route with a ``:verb`` wins. If its HTTP method is not the request's, the request gets 405:
-  - This route: ``books/*:archive``.
-  - wins over: ``books/*``.
-- Segments are compared from the left. A literal wins over ``*``, and ``*`` over ``**``:
-  - This route: ``books/*/**``.
-  - wins over: ``books/**/notes``, ``*/new``.
+- A route with a ``:verb`` wins. If its HTTP method is not the request's, the request gets 405.
+  So ``books/*:archive`` wins over ``books/*``.
+- Segments are compared from the left. A literal wins over ``*``, and ``*`` over ``**``.
+  So ``books/*/**`` wins over ``books/**/notes``, ``*/new``.
 - If routes are equal up to ``**``, the one with more segments after ``**`` wins, provided that these include a literal.
-  It does not win for a URL in which its ``**`` would match nothing:
-  - This route: ``files/**/versions``.
-  - wins over: ``files/**``, except for ``files/versions``.
-- A route that has only wildcards after ``**`` loses to the route that ends at ``**``:
-  - This route: ``files/**``.
-  - wins over: ``files/**/*``.
+  It does not win for a URL in which its ``**`` would match nothing.
+  So ``files/**/versions`` wins over ``files/**``, except for ``files/versions``.
+- A route that has only wildcards after ``**`` loses to the route that ends at ``**``.
+  So ``files/**`` wins over ``files/**/*``.
 
 If a URL ends in a ``:verb`` that no route has, the server treats the ``:verb`` as part of the URL's last segment. For
 example, the mistyped ``books/1:archve`` matches the route ``books/*``, with ``1:archve`` as the value of ``*``.
