@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.raft")
 
 
-ADDRESS_REMEDY: Final = "key node_addresses by the members' NodeIds, or call update_node_address()"
+ADDRESS_REMEDY: Final = (
+    "key node_addresses by the members' NodeIds, or call update_node_address(). An EmbeddedNode needs them in peers"
+)
 
 _LOCAL_CONTEXT: Final = 1 << 62
 """Contexts above this identify waiting unary calls. Heartbeat round numbers never get this high."""

@@ -44,8 +44,9 @@ _logger: Final = logging.getLogger("orbit_net.raft")
 
 _ADVICE: Final = (
     "To recover it from the other nodes, start this node with node.replace_damaged = true and all members in [peers] "
-    "(or with DurableStorage's replace_damaged=True and cluster_nodes=[]). Do not restore an older copy of the "
-    "directory: it lacks votes and entries, which can make the cluster lose committed data"
+    "(or with DurableStorage's replace_damaged=True and cluster_nodes=[]). For an EmbeddedNode, remove the folder raft "
+    "in its data. Do not restore an older copy of the directory: it lacks votes and entries, which can make the "
+    "cluster lose committed data"
 )
 _MIGRATED_BATCH: Final = 256
 """Entries that a migration appends with one sync."""

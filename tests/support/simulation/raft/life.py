@@ -1,4 +1,4 @@
-"""The whole life of a Raft cluster: founded on one node, changed by an operator, forced from a survivor, and restored.
+"""The whole life of a Raft cluster: founded, changed by an operator, forced from a survivor, and restored.
 
 Forcing and restoring may lose acknowledged writes. So each ends an *era*: the clients' history so far is checked, and
 the ledger is rewound to what the new cluster starts with.
@@ -29,12 +29,12 @@ _BUMP = 5
 """Added to the index of a restored snapshot. The ledger has a row for each index, so it is small."""
 
 
-def variant_of(seed):
+def variant_of(seed, base=LIFE):
     """Return the variant of a seed: most compact late or never, and some forward or lack the pre-vote."""
     random = Random(seed)
     core = replace(LIFE.config.core, pre_vote=random.random() < 0.8)
     config = replace(LIFE.config, core=core, snapshot_threshold=random.choice([10_000, 10_000, 150, 30]))
-    return replace(LIFE, config=replace(config, forward=random.random() < 0.3))
+    return replace(base, config=replace(config, forward=random.random() < 0.3))
 
 
 class Life(Cluster):

@@ -114,6 +114,14 @@ class Procedures(RaftFaults):
         if leader is not None and leader.witness.last == leader.core.log.last_index:
             self._lose(leader, self._members(leader.core.log.membership.voters - {leader.name}))
 
+    def lose_disks_beside_absent_leader(self):
+        """Empty all voters but a leader whose disk has every entry, and cut it off until they could have elected."""
+        leader = self._leader_of_complete_logs()
+        if leader is not None and leader.witness.last == leader.core.log.last_index:
+            self._cluster.world.network.split([leader.host.name])
+            self._heal_later()
+            self._lose(leader, self._members(leader.core.log.membership.voters - {leader.name}))
+
     def _leader_of_complete_logs(self):
         """Return the leader, if there are several voters and no member is copying."""
         leader = self._settled_leader()

@@ -6,6 +6,7 @@ import time
 
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.life import Life, variant_of
+from support.simulation.raft.variant import EMBEDDED, LIFE
 from support.simulation.runs import annotate_failure, command, format_failure
 
 __all__ = ["TURNS", "main", "run", "simulate"]
@@ -13,14 +14,17 @@ __all__ = ["TURNS", "main", "run", "simulate"]
 TURNS = 10_000
 """Event loop iterations with fault injection for each seed."""
 _FIRST_LIFE_SEED = 200
-"""From here on, every fourth seed lives the whole life of a cluster. The deliberate bugs have lower seeds."""
+"""From here on, every fourth seed lives the whole life of a cluster, and half of those have embedded nodes.
+
+The deliberate bugs have lower seeds.
+"""
 
 
 def simulate(seed, turns=TURNS, variant=None):
     """Simulate one seed and return the cluster. Exceptions carry the trace and a replay command."""
     replay = f"repeat it with: make sim-raft SEED={seed} STEPS={turns}"
     if variant is None and seed >= _FIRST_LIFE_SEED and seed % 4 == 3:
-        variant = variant_of(seed)
+        variant = variant_of(seed, EMBEDDED if seed % 8 == 7 else LIFE)
     kind = Life if variant is not None and variant.has_operator else Cluster
     with kind(seed, variant) as cluster, annotate_failure(cluster.world, replay):
         cluster.run(turns)
