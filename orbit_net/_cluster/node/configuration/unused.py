@@ -10,7 +10,7 @@ import logging
 import re
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.auth.cluster_security import certifies, includes_loopback, node_uri
+from orbit_net._cluster.auth.cluster_security import authenticates_nodes, certifies, includes_loopback, node_uri
 from orbit_net._cluster.node.configuration.keys import KEYS
 from orbit_net._cluster.node.configuration.sources import DEFAULT
 from orbit_net._rpc.transport.security.credentials import own_names
@@ -114,9 +114,3 @@ def _foreign_certificate(config: NodeConfig, security: ClusterSecurity) -> Itera
             "security.certificate does not name this node, so its peers will reject it and cannot reach its actors: "
             f"use one with the URI {node_uri(config.node_id)}, or set security.secrets"
         )
-
-
-def authenticates_nodes(security: ClusterSecurity) -> bool:
-    """Return whether a caller has any means to authenticate as a node."""
-    requests_certificates = security.tls is not None and security.tls.client_verification != "none"
-    return bool(requests_certificates or security.secret or security.identify or security.trusted)
