@@ -49,7 +49,7 @@ class LogDirectory:
 
     def acquire(self) -> None:
         """Create and lock the directory. Raises :class:`StorageError` if another process holds the lock."""
-        _make(self.path, self._files)
+        make_directory(self.path, self._files)
         self._files.check_privacy(self.path)
         try:
             self._lock = self._files.lock(self.path / "lock")
@@ -143,7 +143,7 @@ class LogDirectory:
             self._lock = None
 
 
-def _make(path: Path, files: Files) -> None:
+def make_directory(path: Path, files: Files) -> None:
     """Create a directory and its missing parents durably."""
     try:
         files.make_directory(path)
@@ -152,6 +152,6 @@ def _make(path: Path, files: Files) -> None:
     except FileNotFoundError:
         if path.parent == path:  # a missing drive on Windows
             raise
-        _make(path.parent, files)
+        make_directory(path.parent, files)
         files.make_directory(path)
     files.sync_directory(path.parent)

@@ -11,6 +11,7 @@ operator to replace intact files.
 
 from __future__ import annotations
 
+import os
 import re
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -88,6 +89,18 @@ def check_folder(path: Path, layout: Layout, files: Files | None = None) -> None
             f"{', '.join(map(repr, unknown[:_SHOWN]))}{more}. Nothing was changed. Check the path, or use an empty "
             "folder; if a newer version of orbit_net wrote them, use that version"
         )
+
+
+def transaction_folder(data: Path) -> Path:
+    """Return the folder of the transaction logs in a node's data folder. A bare part may have used that one itself."""
+    is_bare = os.path.exists(data / "votes" / "manifest") or os.path.exists(data / "votes.db")
+    return data if is_bare and not os.path.exists(data / "transactions" / "votes") else data / "transactions"
+
+
+def raft_folder(data: Path) -> Path:
+    """Return the folder of the Raft log in a node's data folder. A bare part may have used that one itself."""
+    is_bare = os.path.exists(data / "lock") and any(os.path.exists(data / name) for name in ("manifest", "state"))
+    return data if is_bare and not os.path.exists(data / "raft") else data / "raft"
 
 
 def names_in(path: Path, files: Files) -> list[str]:

@@ -63,7 +63,13 @@ MUTANTS = {
     "a write is not synced": (order, Segment, "append", "self._file.sync()", "pass"),
     "a segment is not named before it is written": (order, RecordLog, "_roll", "self._replace_manifest(", "dict("),
     "a new name is not durable": (order, directory.LogDirectory, "replace", "self.sync()", "pass"),
-    "the parent of a directory is not synced": (order, directory, "_make", "files.sync_directory(path.parent)", "pass"),
+    "the parent of a directory is not synced": (
+        order,
+        directory,
+        "make_directory",
+        "files.sync_directory(path.parent)",
+        "pass",
+    ),
     "a checksum is not compared": (
         flips,
         record_log,

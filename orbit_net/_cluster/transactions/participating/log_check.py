@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._cluster.transactions.sending.internals import SenderInternals
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
 
 
@@ -51,6 +52,14 @@ OTHER_LOG: Final = TransactionState(StateKind.FAILED, "another vote log")
 """The objection. Nodes compare it, so its text is part of the protocol."""
 
 _log = logging.getLogger("orbit_net.transactions")
+
+
+async def has_other_log(sender: SenderInternals, node: NodeId, actor_type: str, log_id: int, timeout: float) -> bool:
+    """Return whether ``node``, a host of the type, has recorded another log for the sender. Raises as a query does."""
+    query = QueryStatus(TransactionId(NIL_UUID, sender.sender.node_id, 0, log_id=log_id))
+    deliveries = await sender.query(node, [AddressableReference(actor_type, NoKey())], query, timeout)
+    replies = [delivery.reply for delivery in deliveries or ()]  # Orbit-RS gives none
+    return any(isinstance(reply, StatusResponse) and reply.state == OTHER_LOG for reply in replies)
 
 
 class LogCheck:
@@ -83,7 +92,10 @@ class LogCheck:
         self._retry_at = -inf
 
     def start(self, directory: Path, log_id: int) -> None:
-        """Enable the check for the vote log that has just been recovered from ``directory``."""
+        """Enable the check for the vote log that has just been recovered from ``directory``.
+
+        With a ``log_id`` of 0, this node only answers the checks of others.
+        """
         self._directory = directory
         if self._internals is not None and not self._has_states():
             self._log_id = log_id
@@ -140,9 +152,8 @@ class LogCheck:
 
     async def _ask(self, node: NodeId, actor_type: str) -> None:
         assert self._internals is not None
-        query = QueryStatus(TransactionId(NIL_UUID, self._node_id, 0, log_id=self._log_id))
         try:
-            deliveries = await self._internals.query(node, [AddressableReference(actor_type, NoKey())], query, _TIMEOUT)
+            objects = await has_other_log(self._internals, node, actor_type, self._log_id, _TIMEOUT)
         except BaseException as error:  # noqa: BLE001 - a user's interceptor may raise anything
             reraise_fatal(error)
             if isinstance(error, RpcError) and error.status is Status.DEADLINE_EXCEEDED:
@@ -151,9 +162,8 @@ class LogCheck:
                 self._unanswered[actor_type].discard(node)
         else:
             self._unanswered[actor_type].discard(node)
-            for delivery in deliveries or ():  # Orbit-RS gives none
-                if isinstance(delivery.reply, StatusResponse) and delivery.reply.state == OTHER_LOG:
-                    self._refuse(node)
+            if objects:
+                self._refuse(node)
         finally:
             self._queries.pop((node, actor_type)).set()
 

@@ -24,6 +24,7 @@ from __future__ import annotations
 import logging
 import os
 from collections import defaultdict
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -35,10 +36,11 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance
 from orbit_net._cluster.directory.lookup import Lookup, check_resolver
+from orbit_net._cluster.folder_owner import check_owner, stored_owner
 from orbit_net._cluster.transactions.placement.custody import OfflineVoteLog
+from orbit_net._cluster.transactions.placement.hosts_resolver import arguments_for_hosts
 from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
 from orbit_net._cluster.transactions.storage.disk import DiskLog
-from orbit_net._cluster.transactions.storage.folder_owner import check_owner, stored_owner
 from orbit_net._cluster.transactions.storage.hosts import Host, read_hosts, write_hosts
 from orbit_net._cluster.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
 from orbit_net._cluster.wal.folders import TRANSACTIONS, check_folder
@@ -46,7 +48,7 @@ from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection
 
     from orbit_net.directory import NodeResolver
     from orbit_net.model import Key
@@ -60,17 +62,22 @@ _log: Final = logging.getLogger("orbit_net.transactions")
 
 
 async def move_states(
-    folders: Mapping[NodeId, Path | str],
-    resolver: NodeResolver,
+    folders: Mapping[NodeId, Path | str] | Mapping[str, Path | str],
+    resolver: NodeResolver | Mapping[str, str | Collection[str]],
     *,
-    new: Collection[NodeId] = (),
+    new: Collection[NodeId] | Collection[str] = (),
     key_of: Callable[[AddressableReference], Key] | None = None,
     choose: Callable[[AddressableReference, dict[NodeId, Any]], NodeId] | None = None,
 ) -> int:
-    """Move the states of stopped :class:`TransactionNode` instances to where ``resolver`` places them.
+    """Move the states of stopped nodes to where ``resolver`` places them.
 
     Returns the number of states that it has moved. If it is cancelled or interrupted, call it again: until then,
     nodes whose folders are incomplete refuse to open. All states are held in memory.
+
+    For ``EmbeddedNode`` instances, pass their names, their ``data`` and the new ``hosts``. Only the old and the new
+    hosts of built-in participants need a folder::
+
+        await move_states({"a": "data/a", "b": "data/b"}, {"Account": ["a", "b"]}, new=["b"])
 
     Args:
         folders: The ``directory`` of every node of the old and the new list.
@@ -86,6 +93,19 @@ async def move_states(
         StorageError: A folder is missing, in use or another node's, has unfinished transactions, or cannot be written.
         ClusterError: The resolver is unavailable.
     """
+    arguments: tuple[Any, Any, Any] = folders, resolver, new
+    if isinstance(resolver, Mapping) and not hasattr(resolver, "resolve_addressable"):
+        arguments = await run_to_completion(arguments_for_hosts, *arguments)
+    return await _move(*arguments, key_of, choose)
+
+
+async def _move(
+    folders: Mapping[NodeId, Path | str],
+    resolver: NodeResolver,
+    new: Collection[NodeId],
+    key_of: KeyOf | None,
+    choose: Choose | None,
+) -> int:
     check_resolver("resolver", resolver)
     for node in (*folders, *new):
         instance("a node in folders or new", node, NodeId, optional=False)

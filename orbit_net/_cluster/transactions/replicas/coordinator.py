@@ -25,7 +25,7 @@ from orbit_net._cluster.transactions.replicas.core import ReplicaCore
 from orbit_net._cluster.transactions.replicas.rounds import SILENCE, NotWritten, Rewound, Round, Sweep
 from orbit_net._cluster.transactions.transaction_id import TransactionId, family_of
 from orbit_net._cluster.unusable import Unusable
-from orbit_net.errors import StorageError, TransactionInDoubt
+from orbit_net.errors import StorageError, TransactionAborted, TransactionInDoubt
 
 if TYPE_CHECKING:
     from random import Random
@@ -88,23 +88,45 @@ class CoordinatorReplica(TransactionCoordinator):
         """Since when no round has failed."""
         self._is_in_outage = False
         self._outage_ended_at = -inf
+        self._may_open_in_outage = False
 
     # --- lifecycle -------------------------------------------------------------------------------
+
+    def tolerate_outage_at_start(self) -> None:
+        """Have :meth:`open` succeed while the log is unreachable. No transaction begins before the first slot."""
+        self._may_open_in_outage = True
+        self._orbit_internals.before_begin = self._require_first_slot
+
+    @property
+    def _has_ever_claimed(self) -> bool:
+        return self._core.slot.log_id != 0
+
+    async def _require_first_slot(self) -> None:
+        await anyio.lowlevel.checkpoint()
+        if self._driver.serving and not self._has_ever_claimed:
+            raise TransactionAborted(f"the shared log of {self.node_id} is unreachable", retryable=True)
 
     async def open(self) -> Self:
         """Claim a slot in the shared log. If that raises :class:`StorageError`, the coordinator is left closed."""
         await super().open()
         try:
-            await self._step()
-        except BaseException as error:
-            if isinstance(error, StorageError):
-                error.retryable = not isinstance(error, (Unusable, Rewound))
+            await self._first_step()
+        except BaseException:
             await self.aclose()
             raise
         self._warn_of_refused()
         start_shared(self._driver.tasks, self._run)
         start_shared(self._driver.tasks, self._sweep_alarm.run)
         return self
+
+    async def _first_step(self) -> None:
+        try:
+            await self._step()
+        except StorageError as error:
+            error.retryable = not isinstance(error, (Unusable, Rewound))
+            if not (error.retryable and self._may_open_in_outage):
+                raise
+            self._on_outage(error)
 
     async def aclose(self) -> None:
         """Stop the coordinator and free its slot, so that the other replicas take over at once."""
@@ -140,7 +162,8 @@ class CoordinatorReplica(TransactionCoordinator):
         is_foreign = transaction_id.coordinator != self.node_id
         if is_foreign or not transaction_id.log_id or self._core.get(transaction_id) is not None:
             return await super().get_transaction_state(transaction_id)
-        if family_of(transaction_id.log_id) != family_of(self._core.log_id):  # also keeps guesses from the database
+        # This also keeps guesses from the database. The family is unknown before the first slot.
+        if self._has_ever_claimed and family_of(transaction_id.log_id) != family_of(self._core.log_id):
             await anyio.lowlevel.checkpoint()
             return LOST
         return await self._read(transaction_id)
@@ -202,13 +225,13 @@ class CoordinatorReplica(TransactionCoordinator):
                 continue
             try:
                 await self._step()
-            except Rewound as error:
-                _log.error("the coordinator %s has stopped: %s", self.node_id, error)
-                self._driver.fail(error)
-                self._fail_queries()
             except StorageError as error:
                 self._connected_at = inf
-                if not is_connected:  # one lost connection is no outage
+                if isinstance(error, Rewound) or (isinstance(error, Unusable) and not self._has_ever_claimed):
+                    _log.error("the coordinator %s has stopped: %s", self.node_id, error)
+                    self._driver.fail(error)
+                    self._fail_queries()
+                elif not is_connected:  # one lost connection is no outage
                     self._on_outage(error)
                     await anyio.sleep(_RECONNECT)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from contextlib import suppress
 from functools import partial
 from secrets import randbits
@@ -14,21 +13,16 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.aio.thread_pool import ThreadPool
 from orbit_net._base.aio.threads import run_cleanup
 from orbit_net._base.strict_json import read_json
-from orbit_net._cluster.postgres import row_security, standby
-from orbit_net._cluster.postgres.backends import Backends
-from orbit_net._cluster.postgres.connection import Connector
-from orbit_net._cluster.postgres.errors import NOT_PERMITTED, READ_ONLY, describe, sqlstate
-from orbit_net._cluster.postgres.keepalive import with_keepalive
-from orbit_net._cluster.postgres.settings import PostgresSettings
-from orbit_net._cluster.postgres.transaction import SETTINGS
+from orbit_net._cluster.postgres import row_security
 from orbit_net._cluster.transactions.core.coordinator import LOST
 from orbit_net._cluster.transactions.core.records import Decided, Failed
 from orbit_net._cluster.transactions.replicas import schema
-from orbit_net._cluster.transactions.replicas.rounds import NotWritten, Result, Rewound, Slot, has_lost_writes, state_of
+from orbit_net._cluster.transactions.replicas.requests import backends_of, transact
+from orbit_net._cluster.transactions.replicas.rounds import Result, Rewound, Slot, has_lost_writes, state_of
 from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.transaction_id import family_of, is_shared
 from orbit_net._cluster.unusable import Unusable
-from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -38,8 +32,6 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.replicas.rounds import Round
     from orbit_net.model import NodeId
 
-_TIMEOUT: Final = 5.0
-"""Seconds for a connection attempt or a round."""
 _CLOSE_TIMEOUT: Final = 2.0
 """Seconds for which closing waits for the last round. Without it, the other replicas fence the slot."""
 _PRIVILEGES: Final = (
@@ -55,13 +47,8 @@ class PostgresLog:
     """The :class:`SharedLog` of the coordinator ``node``. It has one connection, and one thread that uses it."""
 
     def __init__(self, url: str, node: NodeId) -> None:
-        try:
-            settings = with_keepalive(PostgresSettings.load(url, os.environ))
-        except ConfigurationError as error:
-            raise ConfigurationError(f"shared_log is invalid: {error}") from None
-        self._name = str(settings)
+        self._name, self._backends = backends_of(url)
         self._node = str(node)
-        self._backends = Backends(self._name, Connector(settings, _TIMEOUT), _TIMEOUT)
         self._connection: PostgresConnection | None = None
         self._has_claimed = self._is_copy = False
         self._find_hidden = _FIND_HIDDEN  # until a connection shows that the role may not read the policies
@@ -182,34 +169,13 @@ class PostgresLog:
         return None
 
     def _transact(self, *statements: Statement) -> list[Any]:
-        """Run statements as one transaction in one round trip, and return their rows. An error disconnects."""
-        connection, limit = self._connection, int(_TIMEOUT * 1_000)
-        assert connection is not None
-        connection.notices.clear()
-        settings = SETTINGS, limit, limit, limit // 2, connection.tag
-        kind = StorageError
+        """Run statements as one transaction, and return their rows. An error disconnects."""
+        assert self._connection is not None
         try:
-            (is_standby, _), *rows = connection.run_whole(
-                ("BEGIN ISOLATION LEVEL READ COMMITTED",), settings, *statements, ("COMMIT",)
-            )
-        except Exception as error:  # noqa: BLE001 - the driver raises anything for a peer that breaks the protocol
-            kind, cause = describe(error)
-            if sqlstate(error) == NOT_PERMITTED:
-                cause += f". {_PRIVILEGES}"
-            elif sqlstate(error) == READ_ONLY:
-                kind = NotWritten
-        else:
-            rows, hidden = row_security.separate(rows)
-            if is_standby:
-                cause = standby.IS_STANDBY
-            elif standby.was_cancelled(connection.notices):
-                cause = standby.NOT_CONFIRMED
-            elif hidden:
-                kind, cause = Unusable, hidden
-            else:
-                return rows
-        self._disconnect()
-        raise kind(f"a request to the shared log in {self._name} failed: {cause}")
+            return transact(self._connection, self._name, statements, _PRIVILEGES)
+        except StorageError:
+            self._disconnect()
+            raise
 
     def __repr__(self) -> str:
         return f"<PostgresLog in {self._name}>"

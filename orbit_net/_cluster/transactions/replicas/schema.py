@@ -34,8 +34,10 @@ _AGE: Final = "abs(extract(epoch FROM now() - seen))"
 FIND_TABLES: Final = (
     "SELECT oid, obj_description(oid, 'pg_class') FROM pg_class WHERE oid = to_regclass('orbit_coordinators')"
 )
+LOCK_TABLES: Final = f"SELECT pg_advisory_xact_lock({int.from_bytes(b'Orbt')}, 0)"
+"""Precedes the creation of a table, which fails if another replica creates it at the same time."""
 CREATE: Final = (
-    f"SELECT pg_advisory_xact_lock({int.from_bytes(b'Orbt')}, 0)",
+    LOCK_TABLES,
     """CREATE TABLE IF NOT EXISTS orbit_coordinators (
         node text COLLATE "C" PRIMARY KEY,
         log_id bigint NOT NULL UNIQUE,

@@ -1,8 +1,10 @@
-"""The file ``.node.json``, which names the node that first used a transaction folder.
+"""The file ``.node.json``, which names the node that first used a folder.
 
 The participants' log does not say whose it is. With another node's folder, a node serves its own participants in their
 initial state. A different name is only a warning, because a node may be renamed and keep its folder. Earlier releases
 ignore the file, since its name starts with a dot.
+
+An ``EmbeddedNode`` has the same file in its data folder, and refuses another name.
 """
 
 from __future__ import annotations
@@ -36,14 +38,19 @@ def stored_owner(folder: Path) -> str | None:
         return None
 
 
+def store_owner(folder: Path, node_id: NodeId) -> None:
+    """Give an existing folder a node's name. Blocks."""
+    with suppress(OSError):  # the logs report a folder that is not writable
+        (folder / _NAME).touch(FILE)
+        (folder / _NAME).write_bytes(json.dumps({"format": _FORMAT, "node": str(node_id)}).encode())
+
+
 def check_owner(folder: Path, node_id: NodeId) -> None:
     """Log a warning if the folder has another node's name, or give it this node's if it has none. Blocks."""
     path = folder / _NAME
     owner = stored_owner(folder)
     if owner is None:
-        with suppress(OSError):  # the logs report a folder that is not writable
-            path.touch(FILE)
-            path.write_bytes(json.dumps({"format": _FORMAT, "node": str(node_id)}).encode())
+        store_owner(folder, node_id)
         return
     if owner != str(node_id):
         _log.warning(
