@@ -63,6 +63,9 @@ connections from ``[transport]``. Other components take the settings that are na
 - Probes:
   - Used for: checking a peer's status and reachability.
   - Peer: node.
+- Claims:
+  - Used for: an embedded node's checks of its folder, with a new connection for each call.
+  - Peer: node.
 - Raft:
   - Used for: Raft messages.
   - Peer: node.

@@ -71,8 +71,10 @@ NETWORK_LAYER = (
 TRANSPORTS = (
     *NETWORK_LAYER,
     "cluster/actors/links/",
+    "cluster/actors/routing/test_connect.py",
     "cluster/actors/routing/test_departures.py",
     "cluster/actors/test_fuzz.py",
+    "cluster/embedded/",
     "cluster/node/test_silence.py",
     "cluster/orbit_rs/",
     "cluster/postgres/",

@@ -32,6 +32,7 @@ ESSENTIAL_SERVICES: Final[AbstractSet[str]] = frozenset(
         "grpc.reflection.v1.ServerReflection",
         "grpc.reflection.v1alpha.ServerReflection",
         "orbit.consensus.RaftConsensus",
+        "orbit.embedded.ClaimService",
         "orbit.node.HomesService",
         "orbit.node.OperatorService",
         "orbit.node.StateService",

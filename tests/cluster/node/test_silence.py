@@ -43,6 +43,7 @@ CONNECTIONS = {
     "_cluster/actors/links/link.py": ["Actor links"],
     "_cluster/actors/node.py": ["Requests beside the links"],
     "_cluster/directory/etcd/client.py": ["Directory", "State in etcd or the key space"],
+    "_cluster/embedded/claims/client.py": ["Claims"],
     "_cluster/homes/directory.py": ["Homes"],
     "_cluster/keyspace/server.py": ["Key space forwarding"],
     "_cluster/node/client/cluster_client.py": ["`connect()`"],

@@ -1,0 +1,69 @@
+"""A node's claim, and its conversion to and from protobuf."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from orbit_net._base.log.escape import printable
+from orbit_net.errors import DecodeError
+from orbit_net.proto.orbit import embedded as proto
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """The fields of ``claims.proto``. Nodes are named by the text of their IDs."""
+
+    node: str
+    hosts: Mapping[str, tuple[str, ...]]
+    stored_types: frozenset[str] = frozenset()
+    recorded_types: frozenset[str] = frozenset()
+    log_id: int = 0
+    folder: str = ""
+    replaces: tuple[int, ...] = ()
+    is_binding: bool = False
+    is_starting: bool = False
+
+
+def claim_to_proto(claim: Claim) -> proto.Claim:
+    """Return the message of a claim."""
+    placements = [
+        proto.Placement(
+            actor_type=actor_type,
+            hosts=list(hosts),
+            is_stored=actor_type in claim.stored_types,
+            is_recorded=actor_type in claim.recorded_types,
+        )
+        for actor_type, hosts in claim.hosts.items()
+    ]
+    return proto.Claim(
+        node=claim.node,
+        placements=placements,
+        log_id=claim.log_id,
+        folder=claim.folder,
+        replaces=list(claim.replaces),
+        is_binding=claim.is_binding,
+        is_starting=claim.is_starting,
+    )
+
+
+def claim_from_proto(message: proto.Claim) -> Claim:
+    """Return the claim of a message. Raises :class:`DecodeError` for one that contradicts itself."""
+    hosts = {each.actor_type: tuple(sorted(each.hosts)) for each in message.placements}
+    stored_types = frozenset(each.actor_type for each in message.placements if each.is_stored)
+    if any(not message.log_id or message.node not in hosts[actor_type] for actor_type in stored_types):
+        raise DecodeError("a node that stores an actor type must be one of its hosts, and have a log_id")
+    return Claim(
+        message.node,
+        hosts,
+        stored_types,
+        recorded_types=frozenset(each.actor_type for each in message.placements if each.is_recorded),
+        log_id=message.log_id,
+        folder=printable(message.folder),
+        replaces=tuple(message.replaces),
+        is_binding=message.is_binding,
+        is_starting=message.is_starting,
+    )

@@ -1,0 +1,100 @@
+"""Validation of the arguments that describe a cluster: its peers, its voters and the hosts of its actor types."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Any
+
+from orbit_net._base.validation import instance, invalid_argument, several
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_address
+from orbit_net.errors import ConfigurationError
+from orbit_net.model import NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Topology:
+    """The cluster as the node ``own`` sees it. ``addresses`` includes that node."""
+
+    own: NodeId
+    addresses: Mapping[NodeId, TcpAddress]
+    voters: tuple[NodeId, ...]
+    hosts: Mapping[str, tuple[NodeId, ...]]
+
+    @property
+    def others(self) -> list[NodeId]:
+        """The peers except this node."""
+        return [peer for peer in self.addresses if peer != self.own]
+
+    @property
+    def hosted_types(self) -> list[str]:
+        """The actor types that this node hosts."""
+        return [actor_type for actor_type, nodes in self.hosts.items() if self.own in nodes]
+
+
+def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: Any, *, has_raft: bool) -> Topology:
+    """Return the topology that a node's arguments describe. Raises :class:`ConfigurationError`."""
+    instance("name", name, str, optional=False)
+    addresses = _addresses(peers)
+    if name not in peers:
+        raise invalid_argument("name", name, f"one of the peers, {_listed(peers)}")
+    voting = _nodes("voters", list(peers) if voters is None else voters, peers)
+    if voters is not None and (NodeId(name) in voting) is not has_raft:
+        remedy = "add it to voters, or omit state_machine" if has_raft else "pass state_machine, or drop it from voters"
+        raise ConfigurationError(f"{name} must have a state machine if it is a voter, and only then: {remedy}")
+    return Topology(NodeId(name), addresses, voting, _hosts(name, peers, hosts, participants))
+
+
+def _listed(names: Collection[str]) -> str:
+    return ", ".join(sorted(names))
+
+
+def _addresses(peers: Any) -> dict[NodeId, TcpAddress]:
+    if not isinstance(peers, Mapping) or not all(isinstance(each, str) for pair in peers.items() for each in pair):
+        raise invalid_argument("peers", peers, "a dict of names and addresses, such as {'a': '10.0.0.1:50051'}")
+    names: dict[TcpAddress, str] = {}
+    for name, target in peers.items():
+        address = _address(f"peers[{name!r}]", target, is_alone=len(peers) == 1)
+        if address in names:
+            raise ConfigurationError(f"the peers {names[address]} and {name} both have {address}: give each its own")
+        names[address] = name
+    return {NodeId(name): address for address, name in names.items()}
+
+
+def _address(argument: str, target: str, *, is_alone: bool) -> TcpAddress:
+    try:
+        address = parse_address(target)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{argument} must be host:port, such as 10.0.0.1:50051: {error}") from None
+    # A scheme such as https:// would suggest TLS, which only security= provides.
+    if not isinstance(address, TcpAddress) or not address.port or "://" in target:
+        raise invalid_argument(argument, target, "host:port, without a scheme and with a port other than 0")
+    is_wildcard = address.host in ("", "*") or (address.literal and ip_address(address.host).is_unspecified)
+    if is_wildcard and not (is_alone and address.literal):
+        raise invalid_argument(argument, target, "an address at which peers reach that node. Pass this one as listen=")
+    return address
+
+
+def _nodes(argument: str, names: Any, peers: Collection[str]) -> tuple[NodeId, ...]:
+    listed = several(names)
+    if not isinstance(listed, Collection) or not all(isinstance(name, str) and name in peers for name in listed):
+        raise invalid_argument(argument, names, f"the names of some of the peers, {_listed(peers)}")
+    return tuple(NodeId(name) for name in sorted(set(listed)))
+
+
+def _hosts(name: str, peers: Collection[str], hosts: Any, participants: Any) -> dict[str, tuple[NodeId, ...]]:
+    for argument, given in (("participants", participants), ("hosts", hosts)):
+        if given is not None and not (isinstance(given, Mapping) and all(isinstance(key, str) for key in given)):
+            raise invalid_argument(argument, given, "a dict whose keys are the names of actor types", secret=True)
+    participants = participants or {}
+    if hosts is None:  # with peers, each node would take itself for the host, and keep a state of its own
+        hosts = dict.fromkeys(participants, name) if len(peers) == 1 else {}
+    placed = {actor_type: _nodes(f"hosts[{actor_type!r}]", names, peers) for actor_type, names in hosts.items()}
+    for actor_type in (*participants, *placed):
+        if not placed.get(actor_type):
+            example = {actor_type: min(peers)}
+            raise ConfigurationError(f"no node hosts {actor_type!r}: pass the same hosts to all nodes, as in {example}")
+        if NodeId(name) in placed[actor_type] and actor_type not in participants:
+            raise ConfigurationError(f"the node {name} hosts {actor_type!r}: add that type to its participants")
+    return placed

@@ -1,0 +1,110 @@
+"""Which callers a secured ``EmbeddedNode`` admits."""
+
+import json
+
+import pytest
+
+from orbit_net.actors import connect
+from orbit_net.client import Channel
+from orbit_net.errors import OrbitError, RpcError
+from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
+from orbit_net.model import NodeId
+from orbit_net.node import EmbeddedNode
+from orbit_net.proto.orbit.consensus import VoteRequestProto
+from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.proto.orbit.node import DrainRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
+from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, HealthCheckRequest
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
+from orbit_net.proto.orbit.transactions import TransactionStatusRequest
+from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
+from orbit_net.raft import ReplicatedKeyValue
+from orbit_net.security import ClusterSecurity
+from orbit_net.status import Status
+from support.embedded_nodes import ANN, Amount, change, member, peers_named, running, secret
+
+pytestmark = pytest.mark.anyio
+
+
+async def verify(token):
+    return {"token-of-ann": "ann"}.get(token)
+
+
+def who(request):
+    return json.dumps(str(current_identity()))
+
+
+def cluster(peers, root, security_of, **options):
+    parts = {"participants": {"Account": Amount()}, "hosts": {"Account": "a"}, "invoke": lambda _: "7"}
+    return running(member(name, peers, root, security=security_of(name), **parts, **options) for name in peers)
+
+
+async def status_of(call):
+    with pytest.raises(RpcError) as raised:
+        await call
+    return raised.value.status
+
+
+@pytest.mark.parametrize("options", [{}, {"authenticate": BearerAuthentication(verify)}], ids=["closed", "token"])
+async def test_peers_use_every_part_and_an_anonymous_client_only_checks_health(tmp_path, options):
+    peers = peers_named("a", "b")
+    async with cluster(peers, tmp_path, lambda name: secret(), **options) as [_, node], Channel(peers["a"]) as channel:
+        await change(node, ANN)
+        await ReplicatedKeyValue(node.raft).put("colour", "green")
+
+        await HealthServiceStub(channel).check(HealthCheckRequest(service="readiness"))
+        statuses = [
+            await status_of(ConnectionServiceStub(channel).get_connection_info(ConnectionInfoRequestProto())),
+            await status_of(TransactionServiceStub(channel).get_transaction_status(TransactionStatusRequest())),
+            await status_of(
+                RaftConsensusStub(channel).request_vote(VoteRequestProto(term=9, candidate_id="default:b"))
+            ),
+            await status_of(OperatorServiceStub(channel).drain(DrainRequest())),
+        ]
+    assert statuses == [Status.UNAUTHENTICATED, Status.UNAUTHENTICATED, Status.PERMISSION_DENIED, Status.UNIMPLEMENTED]
+
+
+async def test_client_invokes_with_a_token():
+    peers = peers_named("a")
+    async with EmbeddedNode("a", peers, invoke=who, security=secret(), authenticate=BearerAuthentication(verify)):
+        async with connect(peers["a"], interceptors=[BearerToken("token-of-ann", allow_plaintext=True)]) as client:
+            assert await client.ref("Account", "ann").invoke("who") == "ann"
+
+
+async def test_anonymous_invocation_does_not_run_and_gets_the_remedy():
+    peers, runs = peers_named("a"), []
+    async with EmbeddedNode("a", peers, invoke=runs.append, security=secret()), connect(peers["a"]) as client:
+        with pytest.raises(OrbitError, match="authenticate="):
+            await client.ref("Account", "ann", timeout=1).invoke("who")
+    assert runs == []
+
+
+async def test_client_invokes_with_the_secret():
+    peers = peers_named("a")
+    async with EmbeddedNode("a", peers, invoke=lambda _: "7", security=secret()):
+        async with connect(peers["a"], security=secret()) as client:
+            assert await client.ref("Account", "ann").invoke("get") == 7
+
+
+async def test_authorize_decides_on_anonymous_clients():
+    peers, security = peers_named("a"), secret(authorize=lambda call: "no" if call.method == "put" else None)
+    async with EmbeddedNode("a", peers, invoke=lambda _: "7", security=security), connect(peers["a"]) as client:
+        assert await client.ref("Account", "ann").invoke("get") == 7
+        with pytest.raises(OrbitError, match="no"):
+            await client.ref("Account", "ann").invoke("put")
+
+
+async def test_nodes_and_clients_authenticate_by_certificate(tmp_path, site):
+    def security_of(name):
+        pair = site.authority.issue(name, hosts=("127.0.0.1", name))
+        return ClusterSecurity(tls=site.for_mtls(pair, client_verification="optional"))
+
+    peers = peers_named("a", "b")
+    async with cluster(peers, tmp_path, security_of) as [_, node]:
+        await change(node, ANN)
+        assert await node.raft.wait_leader() in (NodeId("a"), NodeId("b"))
+        async with connect(peers["a"], tls=site.with_certificate()) as client:
+            assert await client.ref("Account", "ann").invoke("get") == 7
+        async with Channel(peers["a"], tls=site.for_client()) as channel:
+            info = ConnectionServiceStub(channel).get_connection_info(ConnectionInfoRequestProto())
+            assert await status_of(info) is Status.UNAUTHENTICATED
