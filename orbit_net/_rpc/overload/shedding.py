@@ -1,4 +1,36 @@
-"""The status of a shed call, and the services whose calls are never queued or shed."""
+"""The status of a shed call, and the services whose calls are never queued or shed.
+
+Further rules:
+
+- Exempt services: These are never shed: ``grpc.health.v1.Health``, both versions of ``ServerReflection``,
+  ``grpc.channelz.v1.Channelz``, ``xds.service.orca.v3.OpenRcaService``, and orbit_net's own services in ``orbit.*`` and
+  ``etcdserverpb``. A service that you define in those protobuf packages is not exempt.
+- Different timeouts: The server detects overload from missed deadlines, and does so separately for each group of calls.
+  A group is the calls of one method whose timeouts are within a factor of about two. So clients with short timeouts do
+  not cause the shedding of calls with long timeouts.
+- Handlers that compute after an await: Their starts are spaced by the time that the method's recent calls have
+  computed. A call waits for its start even if the loop is idle meanwhile. Calls of other methods overtake the waiting
+  calls, even on the same connection. Some calls still resume together.
+- Streaming methods: Under overload, a streaming call waits for its start or is shed, as a unary call is. Once it has
+  started, it is not shed, and its timeout is no sign of overload. If most load is in streams, set a fixed
+  ``ConcurrencyLimit``.
+- Handler threads: An executor's queue is FIFO, so connections do not take turns in it.
+- Order on trio: trio may start calls that arrive together in their order of arrival or in reverse, whether or not they
+  have waited in a queue.
+- A status details codec with its own format: A shed call has no ``RetryInfo``.
+- The end of an overload: Shedding ends when the queue of calls that wait to start is empty.
+- The end of an overload in a queue that calls join after their start, such as an actor's mailbox: Shedding ends one
+  call timeout after that queue has emptied.
+- The end of an overload, if a fixed number of callers keeps the queue filled: Shedding ends within about ten call
+  timeouts, provided that the callers' latency is below half of their timeout.
+
+With ``ConcurrencyLimit()``, a backend that slows suddenly gets no limit. A call without a deadline counts as late after
+1 s plus three times the usual latency, and can then be refused too.
+
+Calls also expire in an actor's mailbox when one save or nested call stalls, as under packet loss. Unless the event loop
+is busy or the mailbox is shedding, they do not count as shed, and ``status`` and the log report
+``calls expired waiting for their actors`` instead.
+"""
 
 from __future__ import annotations
 
