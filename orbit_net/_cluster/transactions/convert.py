@@ -38,6 +38,7 @@ from orbit_net._cluster.transactions.core.messages import (
     is_abort_of_all,
     new_operation,
 )
+from orbit_net._cluster.transactions.core.refusals import is_outage, outage_vote
 from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of, reference_of
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import AddressableReference, NodeId, context_of
@@ -178,6 +179,7 @@ class TransactionVoteConverter:
             reason=vote.reason,
             retryable=vote.retryable,
             state=vote.state,
+            unavailable=is_outage(vote),
         )
 
     @staticmethod
@@ -186,6 +188,8 @@ class TransactionVoteConverter:
         kind = number_of(VoteKind, "TransactionVoteProto.vote_type", message.vote_type)
         if message.state is not None:
             _json("TransactionVoteProto.state", message.state)
+        if message.unavailable and message.retryable and kind is VoteKind.NO:
+            return outage_vote(message.reason)
         return TransactionVote(kind, message.reason, message.retryable, message.state)
 
 

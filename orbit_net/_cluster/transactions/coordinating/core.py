@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
+from orbit_net._cluster.transactions.coordinating.failures import by_precedence
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, CoordinatorCore
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.messages import Abort, Acknowledge, Prepare, TransactionState, Vote
@@ -57,7 +58,7 @@ class DispatchedCore(CoordinatorCore):
         """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
         effects: CoordinatorEffects = Effects()
         result = self.dispatcher.partial_result(transaction.id)
-        for target, delivery in result.deliveries.items():
+        for target, delivery in by_precedence(result):
             if isinstance(delivery.reply, Vote):
                 with suppress(TransactionRefused):  # it is logged when the broadcast ends
                     effects = self.vote(delivery.reply, now)

@@ -91,9 +91,9 @@ def is_abort_of_all(state: TransactionState) -> bool:
 
 
 class _RefusalMark:
-    """The slot of :mod:`.refusals`. As a field, it would change how votes compare."""
+    """The slots of :mod:`.refusals`. As fields, they would change how votes compare."""
 
-    __slots__ = ("_is_refusal",)
+    __slots__ = ("_is_outage", "_is_refusal")
 
 
 @set_module("orbit_net.transactions")

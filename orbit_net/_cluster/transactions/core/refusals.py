@@ -3,14 +3,16 @@
 A no vote may stand for "sold out", but also for a lock timeout, an outage or a bug. Only the code that has called the
 program's own function can tell which, so it marks the vote or the error. The coordinator reports a marked reason as
 ``TransactionAborted.refusal``. Whatever has no mark is no refusal, as from an earlier release or Orbit-RS.
+
+A second mark shows that a participant's database is down, so that a coordinator can wait for it instead of retrying.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit_net._cluster.transactions.core.messages import TransactionVote
-from orbit_net.errors import TransactionRefused
+from orbit_net._cluster.transactions.core.messages import TransactionVote, VoteKind
+from orbit_net.errors import InvocationFailed, TransactionRefused
 
 if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
@@ -25,11 +27,27 @@ class OwnRefusal(TransactionRefused):
         return cls(str(error), retryable=error.retryable)
 
 
+class DatabaseDown(InvocationFailed):
+    """A built-in participant cannot reach its database."""
+
+
 def no_vote(reason: str, *, retryable: bool = False, is_refusal: bool = False) -> TransactionVote:
     """Return a no vote of our own participants. It keeps its mark if a program's participant passes it on."""
     vote = TransactionVote.no(reason, retryable=retryable)
     object.__setattr__(vote, "_is_refusal", is_refusal)
     return vote
+
+
+def outage_vote(reason: str | None) -> TransactionVote:
+    """Return the retryable no vote of a participant whose database is down."""
+    vote = TransactionVote(VoteKind.NO, reason, retryable=True)
+    object.__setattr__(vote, "_is_outage", True)
+    return vote
+
+
+def is_outage(vote: TransactionVote) -> bool:
+    """Return whether a vote is from :func:`outage_vote`."""
+    return getattr(vote, "_is_outage", False)
 
 
 def as_refusal(vote: TransactionVote) -> TransactionVote:

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._cluster.postgres import backends, drivers, read_only, row_security, standby
 from orbit_net._cluster.postgres.errors import NOT_PERMITTED, cause_of, sqlstate
+from orbit_net._cluster.transactions.core.refusals import DatabaseDown
 from orbit_net._cluster.transactions.postgres.format import CREATE, FORMAT, TABLE_LOCK
 from orbit_net._cluster.transactions.postgres.guard import Guard
-from orbit_net.errors import ConfigurationError, InvocationFailed
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from threading import Event
@@ -37,7 +38,7 @@ _NOT_CREATED: Final = (NOT_PERMITTED, "3F000")
 """SQLSTATE codes: no privilege, and no schema in the search path."""
 
 
-class Outage(InvocationFailed):
+class Outage(DatabaseDown):
     """The database cannot be used for now, and a statement may or may not have run. Peers do not get the ``cause``."""
 
     def __init__(self, cause: str = "", *, is_permanent: bool = False) -> None:
