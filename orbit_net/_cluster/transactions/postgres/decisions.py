@@ -94,10 +94,9 @@ def finish(connection: Connection, name: str, *, commit: bool) -> bool:
             raise
         found = state(connection, name)
         if found is StateKind.PREPARED:
-            raise InvocationFailed(
-                "another connection is preparing or finishing the transaction, and may be waiting for the "
-                "synchronous standby"
-            ) from None
+            [(has_standby,)] = connection.rows(f"SELECT {standby.HAS_STANDBY}")
+            hint = ", and may be waiting for the synchronous standby" if has_standby else ""
+            raise InvocationFailed(f"another connection is preparing or finishing the transaction{hint}") from None
         wait_for_standby(connection)
         return found is StateKind.COMMITTED
     if not is_confirmed or connection.has_unsafe_pool.is_set():
