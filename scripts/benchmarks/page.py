@@ -43,7 +43,10 @@ The tables use this notation:
 - ***orbit_net*** is a program that uses the native API. ***adapter*** is the grpcio program, run unchanged on
   orbit_net's [grpcio adapter](../migration/grpcio.md).
 
-[More benchmarks](../bench/details.md) covers pure-Python protobuf, fan-out, threads and actors.
+[More benchmarks](../bench/details.md) has all other tables, from overload and TLS to memory and actors. Among them are
+further cases in which other libraries win, such as [large transactions](../bench/details.md#large-transactions),
+[Raft entries](../bench/details.md#appending-raft-entries),
+[blocking calls](../bench/details.md#blocking-clients-and-handlers) and [start-up](../bench/details.md#start-up).
 
 """
 _FOOT = """\
@@ -66,10 +69,10 @@ processes.
 
 | Command | Result |
 |---|---|
-| `make bench` | this page |
+| `make bench` | both pages |
 | `python scripts/bench.py --only raft` | prints one section; `--write` also stores it |
 | `python scripts/bench.py --only isolation --rows 'gzip.*trio'` | prints the rows whose label matches |
-| `python scripts/bench.py --render` | this page, from the stored samples |
+| `python scripts/bench.py --render` | both pages, from the stored samples |
 | `python scripts/raft_kill.py` | Raft's failover time |
 | `make profile WORK=unary` | where client and server spend their CPU time |
 
@@ -93,11 +96,8 @@ Each protocol had four callers with TLS and four without. The test ran on loopba
 bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
 asyncio`.
 """
-_DETAILS = (
-    *("pure", "arrays", "fan-out", "idle-streams", "threads", "gzip", "web-client"),
-    *("durable", "activation", "raft-messages"),
-)
-"""The sections of the second page. One in which a peer wins belongs on the first."""
+_MAIN = ("transports", "expected", "typical", "raft", "raft-restart", "transactions")
+"""The sections of the first page. They include cases in which a peer wins, and the page links to more of those."""
 _SIDES = ("cpu_us", "server_us")
 
 
@@ -226,7 +226,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "lists": (
         "Large transactions",
-        """The same programs broadcast a Commit to many *targets*, or send one actor a Prepare with many *operations*.
+        """The programs of [The four transports](../reference/benchmarks.md#the-four-transports) broadcast a Commit to
+        many *targets*, or send one actor a Prepare with many *operations*.
         *Changing* targets are taken in turn from 20,000 actors. The grpcio server awaits its participants one by one,
         whereas in orbit_net a slow participant does not delay the others.""",
         {
@@ -255,7 +256,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         The table shows the same programs on one loopback connection, with 64 requests in flight or with 1 caller.
         Each process holds 20,000 actor references, so a full garbage collection shows in p99. In the last row, both
         processes [freeze](process.md#garbage-collection) the objects of their start.
-        Orbit-RS also expects 100 to 500 kB per connection: see [memory](#memory-per-idle-connection).""",
+        Orbit-RS also expects 100 to 500 kB per connection: see
+        [memory](../bench/details.md#memory-per-idle-connection).""",
         {
             "invocations of 1 kB per second": _rate("stream-1kb"),
             "their p50/p99": _latency("stream-1kb"),
@@ -269,7 +271,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         """The server echoes 100 bytes, with 64 calls in flight on asyncio. Every call has the pool's default timeout.
 
         Orbit-RS expects 100,000 to 500,000 requests a second from ten connections. Here, one thread serves all of a
-        pool's connections, so more connections add no throughput (see [Floors](#floors)).""",
+        pool's connections, so more connections add no throughput (see
+        [Floors](../reference/benchmarks.md#floors)).""",
         {"CPU": _relative("unary"), "calls/s": _rate("unary")},
     ),
     "typical": (
@@ -303,8 +306,9 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
     ),
     "pure": (
         "Typical calls with protobuf in pure Python",
-        """These are the typical calls again, with `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`. That setting
-        does not affect orbit_net's own generated messages, so the table has no rows for them.""",
+        """These are the [typical calls](../reference/benchmarks.md#typical-calls) again, with
+        `PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python`. That setting does not affect orbit_net's own generated
+        messages, so the table has no rows for them.""",
         {title: _relative(work) for work, title in _TYPICAL.items() if work != "one-row"} | _LARGE,
     ),
     "arrays": (
@@ -667,13 +671,13 @@ def _later_runs(data: Mapping[str, Any]) -> str:
 
 def benchmarks(data: Mapping[str, Any]) -> str:
     """Return the main page."""
-    sections = [section(name, data["sections"].get(name, {})) for name in TABLES if name not in _DETAILS]
+    sections = [section(name, data["sections"].get(name, {})) for name in _MAIN]
     return _HEAD.format(**data, later_runs=_later_runs(data)) + "\n".join([*filter(None, sections), _FOOT])
 
 
 def details(data: Mapping[str, Any]) -> str:
     """Return the page with the other sections."""
-    sections = [section(name, data["sections"].get(name, {})) for name in _DETAILS]
+    sections = [section(name, data["sections"].get(name, {})) for name in TABLES if name not in _MAIN]
     return "\n".join([_DETAILS_HEAD, *filter(None, sections), _DETAILS_FOOT])
 
 
