@@ -38,19 +38,11 @@ An example
 What an override can use
 ------------------------
 
-- ``Channel.__connect__``:
-  - Runs: before each call.
-  - Limits: it also runs in the channel's own task and context, to reconnect for calls that are already open.
-- ``Channel._create_connection``:
-  - Runs: for each connection.
-  - Limits: ``proxy=`` applies only if it calls ``super()``.
-- ``Channel._protocol_factory``:
-  - Runs: for each connection.
-  - Limits: must return the inherited method's result.
-- ``Server._protocol_factory``:
-  - Runs: before a connection's first handler.
-  - Limits: must return the inherited method's result, on which it may set attributes of its own; its exception fails
-    the call.
+``Channel._create_connection`` and ``Channel._protocol_factory`` run for each connection. ``proxy=`` applies only if the
+first calls ``super()``, and the second must return the inherited method's result.
+
+``Server._protocol_factory`` runs before a connection's first handler. It must return the inherited method's result too,
+on which it may set attributes of its own. Its exception fails the call.
 
 ``ChannelFor`` connects to nothing, and ignores patches of these methods.
 

@@ -3,30 +3,14 @@
 A test compares the class, the text and the place of each error with grpclib's, for each kind of call, failure and
 moment. These differences are deliberate:
 
-- GOAWAY, and the server finishes the call:
-  - grpclib: fails it.
-  - orbit_net: completes it.
-  - Reason: a server's restart loses no calls.
-- REFUSED_STREAM:
-  - grpclib: fails the call.
-  - orbit_net: first sends it again, up to 5 times.
-  - Reason: no handler has run.
-- A reset directly after headers or OK:
-  - grpclib: may discard them.
-  - orbit_net: delivers them.
-  - Reason: RFC 9113 §8.1.
-- The peer accepts a connection, but does not start HTTP/2:
-  - grpclib: fails the first receive.
-  - orbit_net: fails the first send.
-  - Reason: no request is sent before the server's SETTINGS.
-- An HTTP error is caught inside the block:
-  - grpclib: the exit hangs.
-  - orbit_net: the exit returns.
-  - Reason: no trailers will follow.
-- The host is a URL or a placeholder:
-  - grpclib: a call fails in the resolver.
-  - orbit_net: a call fails with ``socket.gaierror``, whose text names the valid forms.
-  - Reason: nothing needs resolving.
+- After GOAWAY, a call that the server finishes completes, so that a restart loses no calls. grpclib fails it.
+- After REFUSED_STREAM, the call is sent again up to 5 times, because no handler has run. grpclib fails it.
+- Headers or OK directly before a reset are delivered (RFC 9113 §8.1). grpclib may discard them.
+- If the peer accepts a connection but does not start HTTP/2, the first send fails, because no request is sent before
+  the server's SETTINGS. In grpclib, the first receive fails.
+- If an HTTP error is caught inside the block, the exit returns, because no trailers will follow. grpclib's exit hangs.
+- If the host is a URL or a placeholder, a call fails without a lookup, with a ``socket.gaierror`` that names the valid
+  forms. In grpclib, it fails in the resolver.
 
 A server has no limit on connections. The handlers of a ``ChannelFor`` get the context variables of their callers, on
 top of those with which it was opened.

@@ -2,7 +2,7 @@
 
 ``OTEL_SEMCONV_STABILITY_OPT_IN`` chooses between them, as it does in OpenTelemetry's own instrumentations.
 
-The two conflict in ``rpc.method`` and in a span's name. There ``rpc/dup`` uses the stable value.
+The two sets conflict in ``rpc.method`` and in a span's name. There ``rpc/dup`` uses the stable value.
 
 Your own ``Traces`` gets the stable attributes, and keeps the span names of gRFC A72. The Prometheus metrics do not
 change.

@@ -9,9 +9,8 @@ Further rules:
 
 - An activation runs its hooks and methods in one task, except that each ``@reentrant`` call has its own task.
 - A chain spans nodes. A task that a method starts belongs to the chain until that method returns.
-- ``on_activate`` must not call an actor that is earlier in its call chain. If A's call activates B, then A is waiting
-  for B's ``on_activate``, and cannot serve a call from it.
-- ``on_deactivate`` may invoke any other actor.
+- If A's call activates B, then A is waiting for B's ``on_activate``, and cannot serve a call from it. ``on_deactivate``
+  may invoke any other actor.
 - If A calls B and B calls C, C may call back to a ``@reentrant`` method of A. There is one exception: A must not be
   running a hook, such as ``on_activate``.
 - A callback from C to A works only if C's node knows that A's method is re-entrant. C's node knows that if it hosts A's

@@ -14,14 +14,14 @@ Catching up
 In a rolling restart, you stop the next node once the restarted node is ready. Raft's quorum may then depend on the
 restarted node. So a node reports ready only when it has the leader's log, and when its vote counts towards the quorum.
 
-- The node has just started, or had no leader for 10 election timeouts: It is ready once it has stored and applied the
+- A node that has just started, or had no leader for 10 election timeouts, is ready once it has stored and applied the
   leader's log, including any snapshot, and is at most 2 s behind.
-- The node has started with an empty data folder: It must catch up in the same way, and the leader must also count its
+- A node that has started with an empty data folder must catch up in the same way, and the leader must also count its
   vote.
-- The node is running under load: It stays ready until it is more than 10 s behind, which it notices within another
-  10 s. It must then catch up again.
-- The node is a learner: The health name ``readiness`` is never SERVING. The other health names, ``wait_ready()`` and
-  systemd's ``READY=1`` report ready once the learner has caught up.
+- A running node stays ready until it is more than 10 s behind, which it notices within another 10 s. It must then catch
+  up again.
+- For a learner, the health name ``readiness`` is never SERVING. The other health names, ``wait_ready()`` and systemd's
+  ``READY=1`` report ready once the learner has caught up.
 
 To know whether it has caught up, a follower needs the leader's last log index. To get that index, it calls
 ``OperatorService.GetReport`` on the leader. ``authorize`` does not see that call. Your interceptors must allow it, or

@@ -1,8 +1,7 @@
 """Copies records into a state store, without ever overwriting a record that an actor already has there.
 
-``orbit-net state copy`` copies all actors from an old store to a new one, and leaves them in the old store too. It
-never overwrites an actor's state: the new store must be empty, or hold only what an interrupted run of the command has
-copied.
+``orbit-net state copy`` leaves the actors in the old store too. The new store must be empty, or hold only what an
+interrupted run of the command has copied.
 
 The command fails before it copies anything if it notices that a node is still using the old store. After copying, it
 compares both stores, and fails if an actor has changed during the copy.

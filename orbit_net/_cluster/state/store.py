@@ -20,30 +20,15 @@ What every store does
 A request to the store ends within ``state.timeout``. That time starts when the request is sent. Before that, the
 request may wait behind other requests for up to about another ``state.timeout``.
 
-After a failed save, the node either knows that nothing was saved, or does not know the outcome:
+After a failed save, the node knows that nothing was saved in these cases:
 
-- SQLite, PostgreSQL:
-  - Failure: any failure or timeout before ``COMMIT`` is sent.
-  - Outcome: not saved.
-- SQLite, PostgreSQL:
-  - Failure: the database rejects a row.
-  - Outcome: not saved.
-- SQLite:
-  - Failure: the disk is full.
-  - Outcome: not saved.
-- SQLite, PostgreSQL:
-  - Failure: any other failure or timeout after ``COMMIT`` is sent.
-  - Outcome: unknown.
-- Key space, etcd:
-  - Failure: no connection, or a rejected request.
-  - Outcome: not saved.
-- Key space, etcd:
-  - Failure: the store is full.
-  - Outcome: not saved if the node finds the actor's record unchanged. Otherwise unknown, because etcd applies the
-    request that fills it, and still reports an error.
-- Key space, etcd:
-  - Failure: no response to a request that was sent.
-  - Outcome: unknown, unless resending the request succeeds or shows that it was applied.
+- SQLite and PostgreSQL: the failure or timeout came before ``COMMIT`` was sent, the database rejected a row, or
+  SQLite's disk is full.
+- The key space and etcd: there was no connection, or the request was rejected. If the store is full, the node must also
+  find the record unchanged, because etcd applies the request that fills it, and still reports an error.
+
+Otherwise the outcome is unknown. With the key space and etcd, resending the request may succeed or show that it was
+applied.
 """
 
 from __future__ import annotations

@@ -3,9 +3,8 @@
 A program may listen on the two in either order. The pair logs no warning, and accepts IPv4 only on the address and with
 the TLS configuration that the program gave for it, even on a machine where ``[::]`` alone falls back to IPv4.
 
-In grpcio, ``[::]`` always accepts both families, so here it logs a warning. If the same server also listens on an IPv4
-address with that port, there is no warning, and only that address accepts IPv4. The adapters follow their originals.
-``[::]`` accepts both families in the grpcio adapter, and only IPv6 in the grpclib adapter.
+``[::]`` alone logs a warning, because in grpcio it accepts both families. The adapters follow their originals: ``[::]``
+accepts both families in the grpcio adapter, and only IPv6 in the grpclib adapter.
 """
 
 from __future__ import annotations

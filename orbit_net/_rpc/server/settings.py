@@ -6,20 +6,9 @@ server permits them by default if it has a service from one of Orbit's own proto
 
 Each frame of a streamed response allows one more ping, up to 100, because tonic pings while it reads a backlog.
 
-These limits of a server are rarely reached:
-
-- Request to a built-in health service, reflection or the nodes' handshake, also after decompression:
-  - Default: 8 KiB.
-- Status message in a record of ``CallLogging`` or in a span:
-  - Default: 16,384 characters.
-- Status message for a client that announces no limit on headers, as with Connect and gRPC-Web:
-  - Default: 262,144 characters.
-- Consecutive empty DATA frames:
-  - Default: 10.
-  - Setting: ``FloodLimits.empty``.
-- CONTINUATION frames per header block:
-  - Default: 64.
-  - Setting: ``FloodLimits.continuations``.
+A request to a built-in health service, to reflection or to the nodes' handshake is limited to 8 KiB, also after
+decompression. A status message is cut at 16,384 characters in a record of ``CallLogging`` or a span, and at 262,144 for
+a client that announces no limit on headers, as with Connect and gRPC-Web.
 """
 
 from __future__ import annotations

@@ -7,9 +7,10 @@ not the main task.
 ``serve()`` respects an ignored SIGINT, unless it was already ignored when orbit_net's server was imported. A shell
 script starts its background jobs with SIGINT ignored, which is not the program's own choice.
 
-If an async handler calls ``time.sleep(30)``, the drain starts only after those 30 s. If the loop has not acted on a
-second signal within 2 s, the process logs a warning and exits without cleanup. Its status is 128 plus the signal's
-number. A loop that is blocked in a C function that never checks for signals needs SIGKILL.
+Signals take effect in the event loop. If an async handler calls ``time.sleep(30)``, the drain starts only after those
+30 s. If the loop has not acted on a second signal within 2 s, the process logs a warning and exits without cleanup. Its
+status is 128 plus the signal's number. A loop that is blocked in a C function that never checks for signals needs
+SIGKILL.
 
 A signal to a process group arrives twice if the parent forwards it too. So a signal within 0.8 s of the first does not
 force that exit, and ``stop_on_signals`` ignores it.

@@ -1,6 +1,6 @@
 """The supervisor of worker processes or threads on one address: start, restart, rolling restart and shutdown.
 
-Further rules:
+The events, and their effects:
 
 - A worker exits: it is replaced; a crash loses its connections.
 - Workers keep failing at startup: ``serve_workers`` raises ``ConfigurationError``.

@@ -2,16 +2,14 @@
 
 This module does no I/O.
 
-Further rules:
+The call that cost the lease is retried at most once. The quarantine applies to that method on that actor, and grows
+with each further loss:
 
-- A method that blocks the event loop for over 1 s is logged.
-- If a method blocks the event loop for so long that the node loses its lease, the call is retried at most once.
-- A method that has made the node lose its lease is also *backed off*: for a while, the node does not start that method
-  on that actor. The back-off grows with each further loss that the method causes:
-  - The first back-off lasts as long as the method blocked, but at most 5 s.
-  - The second lasts ten times as long as the method blocked, such as 200 s after a block of 20 s.
-  - Each further back-off is twice as long, up to an hour.
-- A reminder that blocks the event loop until the lease is lost is backed off in the same way, but on all nodes.
+- The first lasts as long as the method blocked, but at most 5 s.
+- The second lasts ten times as long as the method blocked, such as 200 s after a block of 20 s.
+- Each further one is twice as long, up to an hour.
+
+A reminder that costs the lease is delayed in the same way, but on all nodes. A block of over 1 s is logged in any case.
 """
 
 from __future__ import annotations

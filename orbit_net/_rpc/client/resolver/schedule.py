@@ -3,12 +3,8 @@
 A channel resolves its target's name on the first call. Later resolutions depend on how the channel is configured:
 
 - By default, a channel with a DNS target resolves the name again for each connection attempt.
-- Some channels instead resolve the name again after a connection has failed or was lost, but at most every 30 s
-  (``ResolveSettings``). This applies to a channel with any of these options:
-  - a custom resolver;
-  - a balancing policy other than pick first;
-  - your own ``ResolveSettings``;
-  - a ``SubchannelPool``.
+- A channel instead resolves it after a connection has failed or was lost, at most every 30 s, if it has a custom
+  resolver, a policy other than pick first, its own ``ResolveSettings`` or a ``SubchannelPool``.
 
 While a resolver fails or hangs, the channel uses the last addresses that the resolver returned. If there is no earlier
 result, calls fail, unless they set ``wait_for_ready``. A failed resolution is retried with backoff.

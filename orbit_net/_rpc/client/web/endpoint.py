@@ -8,7 +8,7 @@ How a call gets through an HTTP proxy depends on the call's transport:
 - TLS or HTTP/2: It uses the same tunnel as native gRPC.
 - Plaintext HTTP/1.1: The proxy in ``proxy=``, ``grpc_proxy`` or ``http_proxy`` forwards it. If the channel sets an
   ``authority``, a tunnel is used instead.
-- To a target such as ``static:``: Only ``proxy=`` applies, as a tunnel.
+- A target such as ``static:``: Only ``proxy=`` applies, as a tunnel.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A message class becomes a dataclass only on first use, so a large API is quick to import. Its encoder and decoder are
 compiled on first use too. ``orbit-net codec show MODULE:CLASS`` prints them.
 
+Special cases:
+
 - ``(pb.enumvalue.json).string`` of edition 2026: JSON is written with that name, and read with it or the name of the
   value. OpenAPI lists it.
 - Two members of a oneof in a constructor: the last argument wins.

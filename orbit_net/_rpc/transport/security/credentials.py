@@ -8,21 +8,12 @@ intermediate has expired is loaded with a warning, since peers may trust a newer
 When certificates are loaded
 ----------------------------
 
-If you create a channel or server while no event loop is running, its constructor loads all certificates immediately. If
-you create it inside an event loop, the slow parts of the loading run in a thread instead:
+Outside an event loop, the constructor of a channel or server loads all certificates. Inside one, it still reads the
+files that a ``TlsConfig`` names, and loads its key and a small ``ca``. A thread loads a client's system roots, a ``ca``
+of over 16 KiB, and everything from a ``provider``. Its errors are raised by ``async with channel`` or ``listen()``. A
+channel that is not entered fails its calls with UNAVAILABLE.
 
-- Reading the files that a ``TlsConfig`` names, and loading its key and a small ``ca``:
-  - Runs: once, in the constructor.
-  - An error is raised by: the constructor.
-- Loading a client's system roots, or its ``ca`` of over 16 KiB:
-  - Runs: in a thread.
-  - An error is raised by: ``async with channel``. If you do not use ``async with``, calls fail with UNAVAILABLE.
-- All loading, if the ``TlsConfig`` has a ``provider``:
-  - Runs: in a thread.
-  - An error is raised by: on a channel, as for the roots; on a server, ``listen()``.
-
-You can use TLS under blockbuster, a tool that detects blocking calls on an event loop. It reports none of the work
-above, not even the constructor's reading of files.
+blockbuster, a tool that detects blocking calls on an event loop, must report none of this work.
 
 A bundle of root certificates is slow to load, so channels share a bundle that is already loaded. The bundle is loaded
 again if its files, or the environment variables that name them, have changed.

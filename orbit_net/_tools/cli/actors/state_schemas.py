@@ -1,24 +1,14 @@
 """The commands of ``orbit-net state`` that compare classes with stored schemas, and migrate actors.
 
-``state check`` compares your classes either with a running cluster or with a schema file.
+Against a running cluster, ``state check`` reads up to 1,000 actors or 16 MiB of each type with the new class. A change
+that could make actors unreadable passes if all were read and none is affected. The previous release has the schema with
+which a node started last, and the methods of the node that is called. The methods of reminders come from the stored
+reminders. Types that only other nodes host are ignored.
 
-- Stored actors:
-  - Against a cluster: The check reads up to 1,000 actors or 16 MiB of each type, using the new class.
-  - Against a file: The check reads no actors, and assumes that every recorded schema still has some.
-- A change that could make actors unreadable:
-  - Against a cluster: The check does not fail if it has read all actors of the type and none is affected.
-  - Against a file: The check fails. If a migration has converted the actors, accept the finding with ``state accept``.
-- The previous release:
-  - Against a cluster: Its schema is the one with which a node started last. Its methods are those of the node that you
-    call.
-  - Against a file: It is what the last ``--write`` recorded.
-- Methods that reminders call:
-  - Against a cluster: The check takes them from the stored reminders.
-  - Against a file: The check infers them from your code: if a method uses ``set_reminder``, every method that it names
-    counts. A change with the verdict *stops* is reported for any method.
-- Types that your application lacks:
-  - Against a cluster: The check ignores the types that only other nodes host.
-  - Against a file: Every type in the file must be in the application.
+Against a file, it reads no actors, and assumes that every recorded schema still has some. The previous release is what
+the last ``--write`` recorded, and every type in the file must be in the application. The methods of reminders are
+inferred: if a method uses ``set_reminder``, every method that it names counts. A change with the verdict *stops* is
+reported for any method.
 
 Actor classes that do not derive from ``Actor`` are not checked.
 

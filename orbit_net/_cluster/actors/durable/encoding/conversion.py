@@ -8,8 +8,7 @@ Both the sender and the receiver check the values. They are converted by these r
 - In state, a value keeps its type even if another member could hold an equal value. For example, ``[1]`` in a
   ``list[float] | list[int]`` stays a list of ``int``.
 - If a value would be read back as something that does not equal it, that is an error.
-- A value is read back as the type of its annotation. A tuple in a ``list`` field becomes a list. An ``IntEnum`` in an
-  ``int`` or ``Any`` field becomes an ``int``.
+- A tuple in a ``list`` field becomes a list. An ``IntEnum`` in an ``int`` or ``Any`` field becomes an ``int``.
 - If the JSON of an object has fields that its class lacks, those unknown fields are kept. But if they come from a
   caller that does not have the actor's class, such as ``orbit-net invoke``, they are an error.
 - A ``defaultdict``, ``Counter`` or ``OrderedDict`` becomes a ``dict``, except in a state field whose

@@ -7,8 +7,7 @@ three consequences:
 - A failed turn leaves no change behind, because its object is discarded.
 - No state object is shared with another turn or actor.
 
-``self.state`` is available in methods, ``on_activate`` and ``on_deactivate``. A task that a method starts can use it
-only until the end of that turn.
+``self.state`` is available in methods, ``on_activate`` and ``on_deactivate``.
 
 The state is saved by value. So if it refers to one object twice, the next turn sees two separate objects.
 

@@ -104,8 +104,7 @@ The probe has these limits:
 - Suppose that you remove a step's only use of a value, or move that code into another upgrade step. The node then
   concludes that a step was deleted, and does not read the old records that need the step. So migrate the stored actors
   first.
-- Once the probe sees an upgrade step use any value of the old state, the node trusts that the whole step is right and
-  complete. Only ``strict_upgrades`` adds a check of renamed fields.
+- Only ``strict_upgrades`` adds a check of renamed fields.
 
 A line outside the version branches looks like a step for every version, and so hides the deletion of a real step. A
 DEBUG log line is not formatted at a higher log level. If it was the only use of a value in a step, that step can then
