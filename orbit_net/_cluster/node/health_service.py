@@ -52,7 +52,7 @@ class OrbitHealthService(HealthServiceBase, HealthReporter):
     def _has_given_registry(self) -> bool:
         return self.registry is not self._default_registry
 
-    async def set_serving_status(self, status: ServingStatus) -> None:
+    async def set_serving_status(self, status: ServingStatus | bool) -> None:
         """Set the node's health status, both for the whole server and for the service name ``orbit``."""
         self.registry.set(OVERALL, status)
         self.registry.set(_ORBIT, status)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
@@ -57,12 +57,12 @@ class HealthRegistry:
         """Return the status of a service, or None for one that was never set."""
         return self._statuses.get(service)
 
-    def set(self, service: str, status: ServingStatus) -> None:
+    def set(self, service: str, status: ServingStatus | bool) -> None:
         """Set a service's health status and notify its watchers. Ignored after :meth:`shut_down`.
 
         True and False stand for SERVING and NOT_SERVING.
         """
-        if cast("object", status) is False:  # it equals UNKNOWN, while True equals SERVING
+        if status is False:  # it equals UNKNOWN, while True equals SERVING
             status = ServingStatus.NOT_SERVING
         # gRPC health checking: no service recovers after a shutdown, even if a late task sets it.
         notice_fork()
