@@ -63,7 +63,8 @@ def cases():
 @pytest.mark.parametrize(("program", "printed"), list(cases()))
 def test_python_block_in_the_docs_prints_its_documented_output(program, printed, tmp_path, request):
     port = request.getfixturevalue("greeter_port") if program.startswith("# client.py") else free_ports(1)[0]
-    program = program.replace("50051", str(port))
+    ports = dict(zip(("50051", "50052", "50053"), (port, *free_ports(2)), strict=True))
+    program = re.sub("|".join(ports), lambda found: str(ports[found[0]]), program)
     if "generated.greeter" in program:
         copy_generated(tmp_path)
     if "node.crt" in program:

@@ -74,7 +74,7 @@ async def test_invocation_needs_a_token_and_sees_its_identity_while_a_health_che
     services = [OrbitConnectionService(NodeId("a"), invoke), OrbitHealthService()]
     classes = {"Server": Server, "BearerAuthentication": BearerAuthentication}
     recipe = run_recipe(
-        "security.md", "BearerAuthentication(", client_services=services, tls=None, verify=verify, **classes
+        "parts.md", "BearerAuthentication(", client_services=services, tls=None, verify=verify, **classes
     )
     actor = AddressableReferenceConverter.to_proto(AddressableReference("Greeter", NoKey()))
     request = InvocationRequestProto(reference=actor, method="name", arguments="[]")

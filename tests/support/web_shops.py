@@ -19,6 +19,9 @@ from support.timeouts import HANG
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "transports" / "web-frameworks.md").read_text("utf-8")
 FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", PAGE, re.DOTALL))
+NODE_PAGE = (DOCS / "transports" / "embedded-node.md").read_text("utf-8")
+NODE_FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", NODE_PAGE, re.DOTALL))
+FILES["lifespan.py"] = NODE_FILES["lifespan.py"]
 ACCOUNTS, PAYMENTS = re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL)
 CALLERS = 6
 DJANGO = {
@@ -61,6 +64,8 @@ def buy(request, customer):
         blocking.commit(*purchase(customer))
     except TransactionAborted as error:
         return HttpResponse(status=503 if error.refusal is None else 409)
+    except TimeoutError:
+        return HttpResponse(status=504)
     return HttpResponse("bought")
 
 
@@ -69,7 +74,7 @@ urlpatterns = [path("vouchers/<customer>", buy)]
     "wsgi.py": "from django.core.wsgi import get_wsgi_application\n\napplication = get_wsgi_application()\n",
     "vouchers.py": FILES["vouchers.py"]
     .replace("PostgresParticipant(database, change)", "orm_participant(change)")
-    .replace("SHOP, change\n", "SHOP\nfrom django_change import change\nfrom django_orm import orm_participant\n"),
+    .replace("PEERS, change\n", "PEERS\nfrom django_change import change\nfrom django_orm import orm_participant\n"),
 }
 """A Django project around the page's recipes. Its pool has one connection, so that a leak would show."""
 

@@ -4,11 +4,10 @@ import os
 from typing import Any
 
 import anyio
-from nodes import BANK, listen_address, resolver, security_of
+from nodes import new_node
 
 from orbit_net.errors import TransactionRefused
-from orbit_net.server import Server
-from orbit_net.transactions import PostgresParticipant, TransactionNode, TransactionOperation
+from orbit_net.transactions import PostgresParticipant, TransactionOperation
 
 
 def pay(cursor: Any, operation: TransactionOperation) -> None:
@@ -31,11 +30,9 @@ def pay(cursor: Any, operation: TransactionOperation) -> None:
 
 async def main() -> None:
     """Serve until SIGTERM."""
-    security = security_of(BANK)
-    node = TransactionNode(BANK, resolver(), security=security)
-    node.register("Account", PostgresParticipant(os.environ["BANK_DATABASE"], pay))
-    async with node, Server([node.service], tls=security.tls if security else None) as server:
-        await server.serve(listen_address(BANK), background=[node.wait_stopped])
+    database = os.environ["BANK_DATABASE"]
+    async with new_node("bank", database, {"Account": PostgresParticipant(database, pay)}) as node:
+        await node.run()
 
 
 if __name__ == "__main__":

@@ -43,8 +43,8 @@ def workers(site):
     return [int(pid) for pid in WORKER.findall(site.output)]
 
 
-def test_page_and_example_have_the_same_replica():
-    assert FILES["replica.py"] == (DOCS / "examples" / "web_shop" / "replica.py").read_text("utf-8")
+def test_page_and_example_have_the_same_lifespan():
+    assert (DOCS / "examples" / "web_shop" / "lifespan.py").read_text("utf-8").endswith(FILES["lifespan.py"])
 
 
 @pytest.mark.parametrize("framework", ["fastapi", pytest.param("flask", marks=pytest.mark.release), "django"])
@@ -82,14 +82,14 @@ def test_each_purchase_is_in_both_databases_after_killed_workers_and_a_stopped_b
             make_progress()
             bank.send_signal(signal.SIGSTOP)
             try:
-                failures = statuses.count(503)
-                wait_until(lambda: statuses.count(503) > failures)
+                wait_until(lambda: 504 in statuses)
             finally:
                 bank.kill()
             site.start("bank.py")
             make_progress()
-        assert set(statuses) <= {200, 503, None}
-        assert statuses.count(200) <= site.purchases() <= statuses.count(200) + statuses.count(None)
+        assert set(statuses) <= {200, 503, 504, None}
+        unknown = statuses.count(504) + statuses.count(None)
+        assert statuses.count(200) <= site.purchases() <= statuses.count(200) + unknown
 
 
 @pytest.mark.release
@@ -140,7 +140,7 @@ def test_worker_that_starts_in_an_outage_waits_for_the_log_and_exits_on_sigterm(
         server.start()
         wait_until(lambda: site.buy() == 200)
         assert (shop.poll(), site.purchases()) == (None, 1)
-        assert "waiting for the shared log" in site.output
+        assert "its shared log is unreachable" in site.output
 
 
 @pytest.mark.release
