@@ -40,7 +40,7 @@ _MAIN = {
     "health": ("HealthRegistry",),
     "testing": ("virtual_time",),
     "actors": ("Actor", "connect", "transactional", "stored_as"),
-    "node": ("OrbitNode", "NodeConfig"),
+    "node": ("EmbeddedNode", "OrbitNode", "NodeConfig"),
 }
 """The names with which the reference opens."""
 
