@@ -169,7 +169,33 @@ async def test_calls_for_a_database_that_is_down_share_their_probes_and_commit_w
                 calls.start_soon(world.transact, [(A, "change", -1), (OWN, "change", 1)])
         assert anyio.current_time() - began < 20 + MAX_PAUSE + 0.1
         assert world.accounts["a"].votes == 2 * 20
-        assert world.own.queries <= 20 * 20
+        assert world.own.queries <= 10 * 20 + 1
+
+
+async def test_long_outage_costs_few_attempts_and_ends_the_loop_in_its_time():
+    async with running() as world:
+        world.network.down.add("b:1")
+        attempts, began = world.nodes["a"].coordinator.attempts(within=30), anyio.current_time()
+
+        async def run():
+            async for attempt in attempts:
+                async with attempt as transaction:
+                    await transaction.add_operation(B, "change", 1)
+
+        with pytest.raises(TransactionAborted):
+            await run()
+        assert attempts.number < 25
+        assert 30 <= anyio.current_time() - began < 30 + MAX_PAUSE + 0.2
+
+
+async def test_probes_end_with_the_last_call_that_waits():
+    async with running() as world:
+        world.own.is_down = True
+        with anyio.move_on_after(10):
+            await world.transact([(OWN, "change", 1)])
+        queries = world.own.queries
+        await anyio.sleep(10)
+        assert world.own.queries == queries > 0
 
 
 async def test_failing_lookup_makes_a_healthy_participant_vote_once():

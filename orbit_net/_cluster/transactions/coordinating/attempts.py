@@ -27,6 +27,10 @@ if TYPE_CHECKING:
 
 _INITIAL_BACKOFF: Final = 0.01
 _MAX_BACKOFF: Final = 0.5
+_QUICK_ATTEMPTS: Final = 6
+"""Attempts during which the backoff grows. Only later ones wait for the end of an outage."""
+_MAX_OUTAGE_WAIT: Final = 2.0
+"""Seconds for that wait. It spares eight of nine attempts, and the loop's own code still runs regularly."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -63,9 +67,18 @@ class Attempts:
             raise StopAsyncIteration
         else:
             await anyio.sleep(self.pause())
+            await self._wait_out_outage(self._last)
         self._last = TransactionAttempt(self._begin(previous_attempts=self.number), self)
         self.number += 1
         return self._last
+
+    async def _wait_out_outage(self, last: TransactionAttempt) -> None:
+        """If an outage has aborted the last attempt, wait for its end. Another attempt could not commit any sooner."""
+        transaction = last._transaction  # noqa: SLF001 - of this module
+        wait = None if transaction is None else transaction._wait_for_recovery  # noqa: SLF001 - same package
+        if wait is not None and self.number > _QUICK_ATTEMPTS:
+            with anyio.CancelScope(deadline=min(self._end, anyio.current_time() + _MAX_OUTAGE_WAIT)):
+                await wait()
 
     def pause(self) -> float:
         """Return the backoff before the next attempt at a transaction, in seconds, with jitter."""

@@ -13,7 +13,7 @@ from orbit_net._cluster.transactions.core.messages import TransactionOperation, 
 from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
     from orbit_net._cluster.transactions.transaction_id import TransactionId
@@ -57,6 +57,8 @@ class OpenTransaction:
         self._coordinator = coordinator
         self._failed_read: OrbitError | None = None
         self._on_state_read: Callable[[], object] | None = None
+        self._wait_for_recovery: Callable[[], Awaitable[None]] | None = None
+        """For ``attempts()``: waits for the node or the database whose outage has aborted the transaction."""
 
     @property
     def state(self) -> TransactionState | None:

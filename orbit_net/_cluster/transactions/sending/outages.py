@@ -5,19 +5,22 @@ and sync, and would leave an Abort to be resent. So a repeated attempt first wai
 to the node's coordinator, or to an actor of the database. It takes no lock, and leaves nothing to undo.
 
 - Only a probe that has started after an attempt can abort it. So no attempt is skipped that could have committed.
-- All attempts that wait share one probe, so an outage costs the same however many calls it delays.
+- One task probes for all attempts that wait, so an outage costs the same however many calls it delays.
+- A call that has been skipped may wait for the end of the outage, instead of trying again and again.
 - A probe goes through the pool, where an open circuit breaker rejects it at no cost.
 - If a probe is inconclusive or slow, the Prepare is sent.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from contextlib import contextmanager
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import anyio
 
+from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import QueryStatus
 from orbit_net._cluster.transactions.transport import coordinator_of
@@ -25,20 +28,30 @@ from orbit_net.errors import OrbitError, OrbitTimeout, RpcError, TransactionRefu
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+    from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.transactions.sending.lookups import Owners, TimedLookup
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
 
-_PROBE_INTERVAL: Final = 0.05
-"""Minimum seconds between two probes of one outage: little beside the pause between attempts, which is up to 0.5 s."""
-_CHECK_TIMEOUT: Final = 1.0
-"""Seconds for the lookups and probes of one attempt. A peer that is down usually fails them at once."""
+_PROBE_INTERVAL: Final = 0.1
+"""Seconds between two probes of one outage: less than the usual pause between attempts, which is up to 0.5 s."""
+_TIMEOUT: Final = 1.0
+"""Seconds for a probe, and for all lookups and probes of one attempt. A peer that is down usually fails at once."""
+_LOOKUP_INTERVAL: Final = 0.5
+"""Seconds between the checks whether the actor of a waiting call has moved: the longest pause between attempts."""
 _RETENTION: Final = 10.0
 """Seconds for which an outage is kept without new evidence. No call is still repeating its attempts then."""
 _MAX_OUTAGES: Final = 1_024
 """Outages that are kept. An evicted one costs one more Prepare."""
+
+
+class Obstacle(NamedTuple):
+    """Why a Prepare would fail. ``wait``, if there is one, returns when that may have changed."""
+
+    reason: str
+    wait: Callable[[], Awaitable[None]] | None = None
 
 
 class _Place(NamedTuple):
@@ -48,14 +61,25 @@ class _Place(NamedTuple):
     actor_type: str | None = None
 
 
-@dataclass(slots=True)
 class _Outage:
-    """``error`` is the result of the last probe that has ended, which started at ``probed_at``."""
+    """The outage of one place.
 
-    seen_at: float
-    probed_at: float = -inf
-    error: OrbitError | None = None
-    probing: anyio.Lock = field(default_factory=anyio.Lock)
+    Attributes:
+        error: The result of the last probe, which started at ``probed_at``.
+        probed: Set after each probe.
+        ended: Set by the first probe that does not confirm the outage.
+        waiting: The number of callers that need probes.
+    """
+
+    def __init__(self, place: _Place, now: float) -> None:
+        self.place = place
+        self.seen_at = now
+        self.probed_at = -inf
+        self.error: OrbitError | None = None
+        self.probed = Signal()
+        self.ended = anyio.Event()
+        self.waiting = 0
+        self.has_task = False
 
 
 def is_unreachable(error: OrbitError) -> bool:
@@ -66,19 +90,21 @@ def is_unreachable(error: OrbitError) -> bool:
 
 
 class Outages:
-    """The outages that one sender knows of.
+    """The outages that one sender knows of. Their probes run in ``tasks``.
 
-    ``query`` sends a probe once, within a timeout, and returns its error. ``has_stream`` returns whether a node has an
-    open stream for batched messages, which works whatever the circuit breaker says.
+    ``query`` sends a probe once, and returns its error. ``has_stream`` returns whether a node has an open stream for
+    batched messages, which works whatever the circuit breaker says.
     """
 
     def __init__(
         self,
         lookup: TimedLookup,
+        tasks: TaskOwner,
         query: Callable[[NodeId, AddressableReference, QueryStatus], Awaitable[OrbitError | None]],
         has_stream: Callable[[NodeId], bool],
     ) -> None:
         self._lookup = lookup
+        self._tasks = tasks
         self._query = query
         self._has_stream = has_stream
         self._known: BoundedDict[_Place, _Outage] = BoundedDict(_MAX_OUTAGES)
@@ -86,68 +112,106 @@ class Outages:
     def record(self, node: NodeId | None, actor_type: str | None = None) -> None:
         """Record that a node, or with ``actor_type`` a database of it, has failed a Prepare."""
         place, now = _Place(node, actor_type), anyio.current_time()
-        self._known.setdefault(place, _Outage(now)).seen_at = now
+        if place not in self._known:
+            self._known[place] = _Outage(place, now)
+        self._known[place].seen_at = now
 
-    async def find(self, identity: TransactionId, actors: Sequence[AddressableReference]) -> str | None:
+    # --- callers ---------------------------------------------------------------------------------
+
+    async def find(self, identity: TransactionId, actors: Sequence[AddressableReference]) -> Obstacle | None:
         """Return why a Prepare for one of the actors would fail, or None."""
         now = anyio.current_time()
         for place in [place for place, outage in self._known.items() if outage.seen_at + _RETENTION < now]:
             del self._known[place]
-        if not self._known:
+        if not (self._known and self._tasks.running):
             return None
-        reasons: list[str] = []
+        found: list[Obstacle] = []
 
         async def check(owners: Owners) -> None:
             for actor, owner in zip(actors, owners, strict=True):
-                if owner is not None and not reasons and (reason := await self._check(identity, actor, owner, now)):
-                    reasons.append(reason)
+                if owner is not None and not found and (obstacle := await self._check(identity, actor, owner, now)):
+                    found.append(obstacle)
 
-        # Each attempt resolves again, since an actor or a node may come back in another place.
-        with anyio.CancelScope(deadline=now + _CHECK_TIMEOUT) as limit:
+        # Each attempt resolves again, since an actor may come back on another node.
+        with anyio.CancelScope(deadline=now + _TIMEOUT) as limit:
             await self._lookup.with_owners(actors, limit.deadline, check)
-        return reasons[0] if reasons else None
+        return found[0] if found else None
 
     async def _check(
         self, identity: TransactionId, actor: AddressableReference, owner: NodeId | OrbitError, since: float
-    ) -> str | None:
+    ) -> Obstacle | None:
+        """Return what a probe reports for an actor's node or database, if it has started after ``since``."""
         if isinstance(owner, OrbitError):
             if not is_unreachable(owner):
                 return None
             self.record(None)
-            return f"failed to reach {actor}: {owner}"
-        if error := await self._probe(_Place(owner), coordinator_of(owner), identity, since):
-            return f"failed to reach {actor}: {error}"
-        if error := await self._probe(_Place(owner, actor.addressable_type), actor, identity, since):
-            return f"{actor} cannot prepare: {error}"
+            return Obstacle(f"failed to reach {actor}: {owner}")
+        for actor_type in (None, actor.addressable_type):
+            outage = self._known.get(_Place(owner, actor_type))
+            if outage is None:
+                continue
+            with self._probing(outage, actor, identity):
+                while outage.probed_at < since and not outage.ended.is_set():
+                    await outage.probed.wait()
+            if outage.error is not None:
+                failure = f"failed to reach {actor}" if actor_type is None else f"{actor} cannot prepare"
+                return Obstacle(f"{failure}: {outage.error}", partial(self._wait, outage, actor, identity))
         return None
 
-    async def _probe(
-        self, place: _Place, target: AddressableReference, identity: TransactionId, since: float
-    ) -> OrbitError | None:
-        """Return the error of a probe that has started after ``since``. None means that no outage is known."""
-        outage = self._known.get(place)
-        if outage is None:
-            return None
-        async with outage.probing:
-            if outage.probed_at < since and self._known.get(place) is outage:
-                await anyio.sleep_until(outage.probed_at + _PROBE_INTERVAL)
+    async def _wait(self, outage: _Outage, actor: AddressableReference, identity: TransactionId) -> None:
+        """Return when an outage has ended, or an actor is no longer known to be on its node."""
+        with self._probing(outage, actor, identity):
+            while await self._is_on(actor, outage.place.node):
+                with anyio.move_on_after(_LOOKUP_INTERVAL):
+                    await outage.ended.wait()
+                    return
+
+    async def _is_on(self, actor: AddressableReference, node: NodeId | None) -> bool:
+        try:
+            return node == (self._lookup.cached_owner(actor) or await self._lookup.resolve_addressable(actor))
+        except OrbitError:
+            return False
+
+    # --- probes ----------------------------------------------------------------------------------
+
+    @contextmanager
+    def _probing(self, outage: _Outage, actor: AddressableReference, identity: TransactionId) -> Iterator[None]:
+        """Have an outage probed during the block."""
+        outage.waiting += 1
+        try:
+            if not outage.has_task and self._tasks.running:
+                outage.has_task = True
+                start_shared(self._tasks, self._keep_probing, outage, actor, QueryStatus(identity))
+            yield
+        finally:
+            outage.waiting -= 1
+
+    async def _keep_probing(self, outage: _Outage, actor: AddressableReference, query: QueryStatus) -> None:
+        try:
+            while outage.waiting and not outage.ended.is_set():
                 began = anyio.current_time()
-                outage.error = await self._failure(place, target, identity)
+                outage.error = await self._probe(outage.place, actor, query)
                 outage.probed_at, outage.seen_at = began, anyio.current_time()
                 if outage.error is None:
-                    self._known.pop(place, None)
-            return outage.error
+                    outage.ended.set()
+                    if self._known.get(outage.place) is outage:
+                        del self._known[outage.place]
+                outage.probed.set()
+                await anyio.sleep_until(began + _PROBE_INTERVAL)
+        finally:
+            outage.has_task = False
 
-    async def _failure(self, place: _Place, target: AddressableReference, identity: TransactionId) -> OrbitError | None:
+    async def _probe(self, place: _Place, actor: AddressableReference, query: QueryStatus) -> OrbitError | None:
+        """Return the error that confirms an outage, or None."""
         assert place.node is not None
-        is_database = place.actor_type is not None
-        if not is_database and self._has_stream(place.node):
-            return None
-        error = await self._query(place.node, target, QueryStatus(identity))
-        if error is None:
-            return None
-        is_down = isinstance(error, TransactionRefused) and error.retryable if is_database else is_unreachable(error)
-        return error if is_down else None
+        error = None
+        with anyio.move_on_after(_TIMEOUT):  # the expiry of a call's own timeout would count against the breaker
+            if place.actor_type is not None:
+                error = await self._query(place.node, actor, query)
+                return error if isinstance(error, TransactionRefused) and error.retryable else None
+            if not self._has_stream(place.node):
+                error = await self._query(place.node, coordinator_of(place.node), query)
+        return error if error is not None and is_unreachable(error) else None
 
     def __repr__(self) -> str:
         return f"<Outages, {len(self._known)} known>"

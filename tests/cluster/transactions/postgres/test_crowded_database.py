@@ -89,13 +89,13 @@ async def test_call_for_a_database_that_is_down_makes_a_healthy_participant_vote
         bank.server.kill()
         attempts = shop.coordinator.attempts(within=HANG)
         async for attempt in attempts:
-            if attempts.number == 8:
+            if attempts.number == 6:
                 assert len(votes) == 1
                 await anyio.to_thread.run_sync(bank.server.start)
             async with attempt as transaction:
                 await transaction.add_operation(VISITS, "change", 1)
                 await transaction.add_operation(ANN, "change", 1)
-        assert (attempts.number, len(votes)) == (8, 2)
+        assert (attempts.number, len(votes)) == (6, 2)
         assert await bank.balances() == {"ann": 101, "bob": 100}
 
 
