@@ -1,0 +1,115 @@
+"""Replicas iterate over a ``CopyOnWriteDict`` in one order, whatever their process and their history."""
+
+import copy
+import pickle
+from collections import UserString
+
+import pytest
+
+from orbit_net.raft import CopyOnWriteDict, KeyValueStore, UserCommand
+from support.programs import output_of
+
+ORDERS = """
+import datetime, enum, random, sys, zlib
+from collections import UserString
+from orbit_net.model import AddressableReference, NodeId, StringKey
+from orbit_net.raft import CopyOnWriteDict
+
+Colour = enum.Enum("Colour", [f"c{number}" for number in range(500)])
+for make in (
+    "job-{}".format,
+    lambda number: b"%d" % number,
+    lambda number: UserString(number),
+    lambda number: ("tenant", number, None),
+    lambda number: frozenset({"a", "b", number}),
+    lambda number: NodeId(str(number)),
+    lambda number: AddressableReference("Account", StringKey(str(number))),
+    lambda number: datetime.date.fromordinal(number),
+    Colour,
+):
+    numbers = list(range(1, 501))
+    random.Random(sys.argv[1]).shuffle(numbers)
+    values = CopyOnWriteDict()
+    values.update((make(number), number) for number in numbers[:250])
+    if sys.argv[1] == "1":
+        list(values)
+    values.update((make(number), number) for number in numbers[250:])
+    assert sorted(values.values()) == sorted(numbers)
+    print(zlib.crc32(repr(list(values.values())).encode()))
+"""
+
+
+class Name(str):
+    """A string that ignores case."""
+
+    def __hash__(self):
+        return hash(self.casefold())
+
+    def __eq__(self, other):
+        return self.casefold() == other.casefold()
+
+
+def filled(keys):
+    values = CopyOnWriteDict()
+    values.update(dict.fromkeys(keys, 0))
+    return values
+
+
+@pytest.mark.slow
+def test_order_depends_on_neither_the_process_nor_the_order_of_insertion(monkeypatch):
+    orders = []
+    for seed in "12":
+        monkeypatch.setenv("PYTHONHASHSEED", seed)
+        orders.append(output_of(ORDERS, seed))
+    assert orders[0] == orders[1]
+
+
+def test_order_is_fixed_so_that_a_log_gives_the_same_state_in_later_releases():
+    assert "".join(filled("abcdefgh")) == "hedgfacb"
+    assert list(filled([4_097, 3, 1, 2])) == [4_097, 1, 2, 3]
+
+
+@pytest.mark.parametrize("kind", [CopyOnWriteDict, dict])
+def test_store_that_was_restored_has_the_order_of_one_that_applied_the_log(kind):
+    applied, restored = KeyValueStore(), KeyValueStore()
+    applied.values, restored.values = kind(), kind()
+    for number in range(2_000):
+        applied.apply(number, UserCommand({"Put": {"key": f"job-{number}", "value": number}}))
+        if number % 500 == 0:
+            applied.values.pop(next(iter(applied.values)))
+    list(restored.restore_pieces(applied.snapshot_pieces()))
+    assert list(restored.values.items()) == list(applied.values.items())
+
+
+@pytest.mark.parametrize(
+    ("stored", "equal"),
+    [("ann", UserString("ann")), (UserString("ann"), "ann"), (Name("Ann"), Name("ANN")), (Name("Ann"), "ann")],
+)
+def test_key_is_found_replaced_and_deleted_under_any_equal_key(stored, equal):
+    values = filled([stored])
+    assert list(values) == [stored]
+    values[equal] = 1
+    assert [(str(key), value) for key, value in values.items()] == [(str(stored), 1)]
+    del values[equal]
+    assert list(values) == []
+    values[equal] = 2
+    assert list(map(str, values)) == [str(equal)]
+
+
+def test_key_that_is_deleted_during_an_iteration_is_left_out():
+    values = filled(map(str, range(9_000)))
+    keys = iter(values)
+    next(keys)
+    for number in range(9_000):
+        del values[str(number)]
+    assert list(keys) == []
+
+
+def test_index_is_neither_pickled_nor_shared_with_a_copy():
+    values = filled("ab")
+    before = pickle.dumps(values)
+    assert sorted(values) == ["a", "b"]
+    assert pickle.dumps(values) == before
+    assert b"_key_order" not in before
+    del copy.copy(values)["a"]
+    assert sorted(values) == ["a", "b"]
