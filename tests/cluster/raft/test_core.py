@@ -1547,3 +1547,20 @@ def test_leader_that_steps_down_names_a_successor_if_there_is_one():
 def test_successor_is_never_a_learner():
     net = Net(1, learners="l")
     assert net.elect("a").tracker.successor() is None
+
+
+def test_new_leader_sends_no_snapshot_to_a_follower_that_was_unreachable_but_has_the_entries():
+    net = Net()
+    net.elect("a")
+    for number in range(5):
+        net["a"].propose(b"%d" % number)
+    net.settle()
+    net.nodes["b"].compact()
+    net.isolate("a")
+    net.tick(25, "b", "c")
+    leader = net.elect("b")
+    leader.report_unreachable("a")
+    net.settle()
+    net.heal()
+    net.tick(10)
+    assert (net["a"].log.last_index, net.snapshots()) == (leader.log.last_index, [])
