@@ -6,11 +6,13 @@ from dataclasses import replace
 import anyio
 import pytest
 
+from orbit_net._cluster.raft.members.promotion import PromotionCheck
 from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net.errors import OutcomeUnknown
 from orbit_net.model import NodeId
 from orbit_net.raft import UserCommand
 from support.raft_in_memory import CONFIG, A, B, C, D, Ledger, MessageTransport, eventually, memory_cluster
+from support.raftnet import Net
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -156,3 +158,47 @@ async def test_voter_that_is_restoring_counts_for_commits_and_elections_but_is_n
         await cluster.stop(leader.node_id)
         await cluster.nodes[other].propose(UserCommand("with the acknowledgement of c"))
         assert cluster.machines[C].items == []
+
+
+@pytest.mark.usefixtures("slow_steps")
+@pytest.mark.parametrize("dies_after", [2, 6.9])
+async def test_learner_that_dies_in_its_restore_is_not_promoted(dies_after):
+    async def die():
+        await anyio.sleep(dies_after)
+        await cluster.stop(D)
+
+    async with memory_cluster([A], config=COMPACTING) as cluster:
+        leader = await compacted(cluster)
+        await cluster.start(D, [], state_machine=SlowRestore())
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(die)
+            with pytest.raises(OutcomeUnknown, match="stays a learner"):
+                await leader.add_node(D, "d", timeout=7)
+        assert leader.get_cluster_nodes() == [A]
+        await leader.propose(UserCommand("alone"))
+
+
+async def test_learner_that_has_caught_up_and_died_is_not_promoted_until_it_returns():
+    async with memory_cluster([A]) as cluster:
+        leader = await cluster.leader()
+        await cluster.start(D, [])
+        await leader.add_node(D, "d", learner=True)
+        await anyio.sleep(3)
+        await cluster.stop(D)
+        with pytest.raises(OutcomeUnknown, match="stays a learner"):
+            await leader.add_node(D, "d", timeout=3)
+        await cluster.start(D, [])
+        await leader.add_node(D, "d")
+        assert leader.get_cluster_nodes() == [A, D]
+
+
+@pytest.mark.parametrize("is_admitted", [True, False])
+async def test_learner_with_short_rounds_keeps_pace_only_if_it_is_admitted(is_admitted):
+    net = Net(1, learners=["d"])
+    leader = net.elect()
+    check = PromotionCheck(leader, "d", 1.0)
+    await anyio.sleep(0.1)
+    leader.propose(b"command")
+    net.settle()
+    leader.progress["d"].admitted = is_admitted
+    assert (check.keeps_pace(), check.is_ready()) == (is_admitted, is_admitted)
