@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import anyio
 import anyio.lowlevel
 
+from orbit_net._base.aio.backend import wake_time
 from orbit_net._base.aio.tasks import Signal
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class Alarm:
                 # Yield, in case it is due again immediately.
                 await anyio.lowlevel.checkpoint()
                 continue
-            self._wake_at = math.inf if due is None else due
+            self._wake_at = math.inf if due is None else wake_time(due, now)
             with anyio.CancelScope(deadline=self._wake_at):
                 await self._earlier.wait()
             self._wake_at = -math.inf

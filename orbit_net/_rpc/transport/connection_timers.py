@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.backend import current_backend, wake_time
 from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.connection_age import ConnectionAge, ConnectionAgeSettings
 from orbit_net._rpc.http2.keepalive import (
@@ -145,7 +145,8 @@ class ConnectionTimers:
             if self.is_catching_up or anyio.current_time() >= due:
                 await self._catch_up()
             self._was_nudged = False
-            due = self._due_at = self.act(anyio.current_time())
+            now = anyio.current_time()
+            due = self._due_at = wake_time(self.act(now), now)
             if self.is_catching_up and self._alive_at >= self._late_ping_at:
                 self.is_catching_up = False
                 self._connection.notify_owner()

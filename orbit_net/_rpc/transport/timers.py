@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend, is_loop_shutdown, running_loop
+from orbit_net._base.aio.backend import current_backend, is_loop_shutdown, running_loop, wake_time
 from orbit_net._base.aio.lifecycle import opened_elsewhere
 from orbit_net._base.public import set_module
 
@@ -131,7 +131,7 @@ class Timers:
                     self._sleeping_until = float("inf")
                     await changed.wait()
                     continue
-                self._sleeping_until = self._heap[0][0]
+                self._sleeping_until = wake_time(self._heap[0][0], self.now())
                 if _IN_BROWSER:  # Pyodide's call_at raises for a time that has just passed, so a scope may never expire
                     alarm = running_loop().call_later(max(0, self._sleeping_until - self.now()), changed.set)
                     await changed.wait()
@@ -155,7 +155,7 @@ class Timers:
         if self._callback is not None:
             self._callback.cancel()
         self._sleeping_until = when
-        self._callback = here.call_at(when, self._on_callback)
+        self._callback = here.call_at(wake_time(when, here.clock()), self._on_callback)
 
     def _on_callback(self) -> None:
         self._sleeping_until = float("inf")

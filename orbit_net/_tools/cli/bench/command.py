@@ -209,7 +209,7 @@ def progress_line(run: Run) -> Text:
 def show_progress(run: Run) -> Iterator[Callable[[], Coroutine[Any, Any, None]]]:
     """Yield a task that updates a transient progress line on standard error, if that is a terminal."""
     if not sys.stderr.isatty():
-        yield anyio.sleep_forever
+        yield anyio.Event().wait
         return
     with Live(console=Console(stderr=True), auto_refresh=False, transient=True) as live:
 

@@ -169,7 +169,7 @@ class Keyboard:
     async def read(self) -> list[str]:
         """Wait for key presses. An empty list means that the terminal was closed."""
         if self._before is None:
-            await anyio.sleep_forever()
+            await anyio.Event().wait()
         while True:
             await anyio.wait_readable(self._descriptor)
             try:

@@ -65,7 +65,7 @@ class ClusterWatch:
         """Poll until cancelled."""
         async with anyio.create_task_group() as tasks:
             self._ask_all(tasks)
-            await anyio.sleep_forever()
+            await anyio.Event().wait()
 
     def _ask_all(self, tasks: TaskGroup) -> None:
         for target in self.census.targets:
