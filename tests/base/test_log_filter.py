@@ -1,6 +1,7 @@
 """The log filter, which escapes control characters and redacts credentials, and log injection by peers."""
 
 import ast
+import asyncio
 import io
 import logging
 import traceback
@@ -264,3 +265,18 @@ async def test_node_and_actor_names_cannot_forge_log_lines(log):
         assert str(lost.value).isprintable()
         await wires.close()
     check(log())
+
+
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_cancellation_is_logged_as_a_failure_only_if_it_is_of_another_task(is_own, caplog):
+    async def contain():
+        future = asyncio.get_running_loop().create_future()
+        (asyncio.current_task() if is_own else future).cancel()
+        try:
+            await future
+        except asyncio.CancelledError:
+            logging.getLogger("orbit_net.net").exception("the callback failed")
+
+    await asyncio.create_task(contain())
+    assert caplog.messages == ([] if is_own else ["the callback failed"])

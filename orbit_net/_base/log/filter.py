@@ -1,6 +1,6 @@
-"""A log filter that prevents log injection, cuts huge texts and redacts credentials.
+"""Log filters that prevent log injection, cut huge texts, redact credentials and drop the noise of a loop's shutdown.
 
-It is attached to the package's loggers, so it applies to every handler and format.
+They are attached to the package's loggers, so they apply to every handler and format.
 """
 
 from __future__ import annotations
@@ -75,10 +75,24 @@ class PrintableRecords(logging.Filter):
         return True
 
 
+def _reports_no_shutdown(record: logging.LogRecord) -> bool:
+    """Drop a record that reports, as a failure of user code, that asyncio has cancelled the task which ran it.
+
+    ``asyncio.run()`` cancels all tasks at its end, in any order, so every place that awaits user code can see that.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    if error is None or isinstance(error, Exception):
+        return True
+    from orbit_net._base.aio.backend import is_loop_shutdown  # noqa: PLC0415 - importing the package needs no anyio
+
+    return not is_loop_shutdown(error)
+
+
 def filter_logs() -> None:
-    """Attach the filter to all loggers of the package. Call it once."""
+    """Attach the filters to all loggers of the package. Call it once."""
     records = PrintableRecords()
     for name in LOGGERS:
+        logging.getLogger(name).addFilter(_reports_no_shutdown)
         logging.getLogger(name).addFilter(records)
 
 
