@@ -117,6 +117,7 @@ class RaftPeer:
         self._outbox: deque[Message] = deque()
         self._snapshot: InstallSnapshot | None = None
         self._work = LoneSignal()
+        self._lifetime = anyio.CancelScope()
         self._session: anyio.CancelScope | None = None
         self._unanswered_since: float | None = None
         self._channel: Channel | None = None
@@ -145,8 +146,16 @@ class RaftPeer:
             if self._session is not None:
                 self._session.cancel()
 
+    def retire(self) -> None:
+        """Make :meth:`run` return, once the queued messages have had their time."""
+        self._lifetime.deadline = anyio.current_time() + self._silence
+
     async def run(self) -> None:
-        """Connect whenever there is something to send, until cancelled."""
+        """Connect whenever there is something to send, until cancelled or retired."""
+        with self._lifetime:
+            await self._keep_sending()
+
+    async def _keep_sending(self) -> None:
         while True:
             while not self._outbox and self._snapshot is None:
                 await self._work.wait()

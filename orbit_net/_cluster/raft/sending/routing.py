@@ -22,7 +22,7 @@ from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, AppendEn
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Set
 
     from orbit_net._cluster.raft.core.messages import Message
     from orbit_net._cluster.raft.forwarding.messages import ForwardResponse
@@ -161,6 +161,8 @@ class MessageRouter:
         self._replies = replies
         self._transport = transport
         self._addresses: dict[str, str] = {}
+        self._learned: set[str] = set()
+        """The nodes for which the transport had no address before it got one from the log."""
         self._failing = LogRateLimiter(OUTAGE)
 
     def send(self, message: Message) -> None:
@@ -186,7 +188,15 @@ class MessageRouter:
 
     def _update_address(self, name: str, address: str) -> None:
         if address or not hasattr(self._transport, "check_address"):  # one without addresses learns its peers here
+            self._learned.update(self.without_address([name]))
             self._transport.update_node_address(NodeId.parse(name), address)
+
+    def release_former(self, current: Set[str]) -> None:
+        """Let the transport release what it keeps for other nodes, except the addresses that the program gave it."""
+        former = self._learned - current
+        self._learned -= former
+        if (release := getattr(self._transport, "_release_former", None)) is not None:
+            self._call(release, current, former)
 
     def check_address(self, address: str) -> None:
         """Raise :class:`ConfigurationError` if the transport rejects ``address``.
