@@ -55,6 +55,7 @@ _STORE: Final = gauge(
     *("orbit.state.store.failing", "{store}", ("orbit.node", "orbit.cause")),
     "1 while a node cannot use its state store, by cause: unavailable, unwritable or wrong_store",
 )
+_STORE_CAUSES: Final = ("unavailable", "unwritable", "wrong_store")
 _ROLLBACKS: Final = counter(
     "orbit.state.store.rollbacks", "{rollback}", ("orbit.node",), "Times that the state store lost acknowledged saves"
 )
@@ -131,7 +132,7 @@ def count_actor(event: Event, tallies: Tallies) -> None:
         case OwnerChanged():
             tallies.add(_MOVES, event.reference.addressable_type)
         case StoreChecked():
-            for cause in ("unavailable", "unwritable", "wrong_store"):
+            for cause in _STORE_CAUSES:
                 tallies.set(_STORE, event.node, cause, number=event.outcome == cause)
             tallies.add(_ROLLBACKS, event.node, number=event.rolled_back)
         case NodeChecked():
@@ -141,3 +142,11 @@ def count_actor(event: Event, tallies: Tallies) -> None:
             tallies.set(_MISSING_VOTERS, event.node, number=event.missing_voters)
         case NodeChanged():
             tallies.set(_NODE, event.node, number=event.status == "ACTIVE")
+
+
+def clear_node(node: str, tallies: Tallies) -> None:
+    """Clear the gauges of a node that has stopped."""
+    for instrument in (_SERVING, _UNREACHABLE, _FAILING_PEERS, _MISSING_VOTERS):
+        tallies.zero(instrument, node)
+    for cause in _STORE_CAUSES:
+        tallies.zero(_STORE, node, cause)

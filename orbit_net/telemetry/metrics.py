@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from orbit_net._base.fork import notice_fork, reset_in_child
+from orbit_net._base.observe import subjects
 from orbit_net._base.observe.observation import observe_calls, observe_or_count
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
@@ -115,7 +116,16 @@ class Metrics:
                 observe_or_count(self._transactions.count, self._coordinators.count_fence, TransactionPhase),
                 observe(partial(raft_metrics.count_raft, tallies=tallies), *raft_metrics.KINDS),
             ]
+            subjects.listeners.add(self._clear)
         return self
+
+    def _clear(self, subject: subjects.Subject, name: str) -> None:
+        if subject == "breaker":
+            connection_metrics.clear_breaker(name, self._tallies, self._names)
+        elif subject == "node":
+            actor_metrics.clear_node(name, self._tallies)
+        else:
+            raft_metrics.clear_raft(name, self._tallies, has_failed=subject == "failed_raft")
 
     def close(self) -> None:
         """Stop collecting metrics, except for calls in flight.
@@ -123,6 +133,7 @@ class Metrics:
         Counters and histograms keep their values; gauges are dropped.
         """
         notice_fork()
+        subjects.listeners.discard(self._clear)
         while self._observations:
             self._observations.pop().close()
         self._transactions.forget_open()

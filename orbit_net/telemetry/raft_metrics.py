@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit_net.observe import Event
     from orbit_net.telemetry.registry import Tallies
 
-__all__ = ["INSTRUMENTS", "KINDS", "count_raft"]
+__all__ = ["INSTRUMENTS", "KINDS", "clear_raft", "count_raft"]
 
 _NODE: Final = ("orbit.node",)
 
@@ -64,3 +64,13 @@ def count_raft(event: Event, tallies: Tallies) -> None:
             tallies.set(_SIZE, event.node, number=event.size)
         case SnapshotInstalled():
             tallies.add(_INSTALLED, event.node)
+
+
+def clear_raft(node: str, tallies: Tallies, *, has_failed: bool) -> None:
+    """Clear the gauges of a node that has stopped. One that has failed goes on reporting that it lacks a leader."""
+    tallies.zero(_LEADS, node)
+    tallies.zero(_LAG, node)
+    if has_failed:
+        tallies.zero(_FOLLOWS, node)
+    else:
+        tallies.drop(_FOLLOWS, node)

@@ -93,6 +93,17 @@ class Tallies:
         """Set a gauge."""
         self._numbers[instrument][labels].number = number
 
+    def zero(self, instrument: Instrument, *labels: str) -> None:
+        """Set a gauge to 0, if it has a series with these labels."""
+        if (tally := self._numbers[instrument].by_labels.get(labels)) is not None:
+            tally.number = 0
+
+    def drop(self, instrument: Instrument, *labels: str) -> None:
+        """Remove a series of a gauge, if there is one."""
+        with COUNTING:
+            self._numbers[instrument].pop(labels, None)
+            self._numbers[instrument].by_labels.pop(labels, None)
+
     def record(self, instrument: Instrument, *labels: str, value: float) -> None:
         """Count a value of a histogram."""
         with COUNTING:

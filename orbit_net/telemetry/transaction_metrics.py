@@ -52,6 +52,8 @@ class TransactionMetrics:
                 doubts.setdefault((event.transaction_id, actor), time.time())
         self._tallies.set(_DOUBTS, event.node, number=len(doubts))
         self._tallies.set(_SINCE, event.node, number=next(iter(doubts.values()), 0))
+        if not doubts:  # nodes come and go
+            del self._doubts[event.node]
 
     def forget_open(self) -> None:
         """Drop the in-doubt votes, whose outcome will no longer be observed."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._base.observe.subjects import subject_ended
 from orbit_net._base.observe.topics import observed
 from orbit_net.model import NodeStatus
 
@@ -21,17 +22,20 @@ async def publish_checks(parts: NodeParts, readiness: Readiness) -> None:
     """Emit a ``NodeChecked`` periodically, until cancelled."""
     from orbit_net._base.observe.actors import NodeChecked  # noqa: PLC0415 - importing a node does not need it
 
-    while True:
-        if observed.actors is not None:
-            event = NodeChecked(
-                node=str(parts.node_id),
-                serves=readiness.serves,
-                unreachable=parts.reach.withdrawn,
-                failing_peers=_failing_peers(parts),
-                missing_voters=_missing_voters(parts),
-            )
-            observed.actors.tell(event)
-        await anyio.sleep(_INTERVAL)
+    try:
+        while True:
+            if observed.actors is not None:
+                event = NodeChecked(
+                    node=str(parts.node_id),
+                    serves=readiness.serves,
+                    unreachable=parts.reach.withdrawn,
+                    failing_peers=_failing_peers(parts),
+                    missing_voters=_missing_voters(parts),
+                )
+                observed.actors.tell(event)
+            await anyio.sleep(_INTERVAL)
+    finally:
+        subject_ended("node", str(parts.node_id))
 
 
 def _failing_peers(parts: NodeParts) -> int:
