@@ -20,6 +20,7 @@ from orbit_net._rpc.transport.connection import Connection
 from orbit_net._rpc.transport.freeze import FreezeGuard
 from orbit_net._rpc.transport.sockets.connector import connect_with
 from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave, race
+from orbit_net._rpc.transport.sockets.loss import CONNECTION_LIMIT
 from orbit_net._rpc.transport.sockets.socket import has_own_lookup, lookup_keeping
 from orbit_net._rpc.transport.sockets.tunnel import tunnel_for
 from orbit_net.errors import ConnectError, ConnectionLost, NetworkError, OrbitError
@@ -312,8 +313,10 @@ class Dialer:
         else:
             reason = str(connection.error)
             # Go's TLS servers, such as etcd, close a plaintext connection without an alert.
-            if isinstance(connection.error, ConnectionLost) and connection.peer.certificate is None:
-                reason += "; if this channel is plaintext, check whether the server requires TLS"
+            if isinstance(connection.error, ConnectionLost):
+                reason += f"; {CONNECTION_LIMIT}"
+                if connection.peer.certificate is None:
+                    reason += ", or, if this channel is plaintext, check whether the server requires TLS"
             error = ConnectError(f"no gRPC connection to {self._name}: {reason}")
         error._was_accepted = True  # noqa: SLF001 - not public
         return error

@@ -23,7 +23,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.preface import describe_plain_client, describe_plain_server, is_tls
 from orbit_net._rpc.transport.fair_queue import SETUP, SMALL, current_fair_queue
 from orbit_net._rpc.transport.security.roots import is_revoked
-from orbit_net._rpc.transport.sockets.loss import LOST, describe_loss
+from orbit_net._rpc.transport.sockets.loss import CONNECTION_LIMIT, LOST, describe_loss
 from orbit_net._rpc.transport.sockets.socket import peer_of
 from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
 from orbit_net.errors import ConnectError
@@ -251,12 +251,19 @@ class TlsStream(ByteStream):
             await self._negotiate()
         except ssl.SSLError as error:
             await self._reject(self._outgoing.read())
-            raise ConnectError(self._explain(error)) from error
+            hint = self._limit_hint if isinstance(error, ssl.SSLEOFError) else ""
+            raise ConnectError(self._explain(error) + hint) from error
         except LOST as error:
-            raise ConnectError(f"the TLS handshake was interrupted: {describe_loss(error)}") from error
+            raise ConnectError(
+                f"the TLS handshake was interrupted: {describe_loss(error)}{self._limit_hint}"
+            ) from error
         if (objection := self._objection()) is not None:
             await self._reject(self._close_alert())
             raise ConnectError(objection)
+
+    @property
+    def _limit_hint(self) -> str:
+        return "" if self._server else f"; {CONNECTION_LIMIT}"
 
     def _objection(self) -> str | None:
         """Return the reason to reject a peer that OpenSSL has accepted, or None."""

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 _Value = TypeVar("_Value")
 
+CONNECTION_LIMIT: Final = "check whether the server has reached its limit on connections, in all or from this address"
+"""The advice for a connection that the server closes as soon as it has accepted it."""
 LOST: Final = (anyio.BrokenResourceError, anyio.ClosedResourceError, OSError, ssl.SSLError)
 """The exceptions that a byte stream raises when its connection is lost."""
 
