@@ -189,3 +189,9 @@ def test_any_node_id_round_trips_through_its_string_form(key, namespace):
     node_id = NodeId(key, namespace)
     assert NodeId.parse(str(node_id)) == node_id
     assert NodeId.parse(f"({node_id})") == node_id
+
+
+@pytest.mark.parametrize("port", ["50051", None])
+def test_node_info_names_a_port_that_is_no_number(port):
+    with pytest.raises(ConfigurationError, match=f"the port of the node default:a is {port!r}"):
+        NodeInfo(NodeId("a"), "127.0.0.1", port)
