@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Protocol
 
+from orbit_net._base.by_position import by_position
 from orbit_net._base.public import set_module
 from orbit_net._cluster.raft.core.messages import Entry, HardState, Snapshot
 
@@ -49,6 +50,7 @@ class Storage(Protocol):
         """Return the stored term, vote, snapshot and log entries. Called once, before any other method."""
         ...
 
+    @by_position
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
         """Durably store Raft's term and vote, a snapshot and log entries, whichever are given.
 
@@ -56,6 +58,7 @@ class Storage(Protocol):
         """
         ...
 
+    @by_position
     def compact(self, snapshot: Snapshot, first: int) -> None:
         """Store a snapshot of this node's state machine. Log entries before index ``first`` may then be discarded.
 
