@@ -30,7 +30,7 @@ SHELL_SETTINGS = re.compile(
 )
 """The variables of a user's shell that would configure the code under test. The exceptions configure the tests."""
 
-collect_ignore = ["grpcio_sdks", "grpclib_sdks", "web_clients"]  # each needs its own environment and network namespace
+collect_ignore = ["grpcio_sdks", "grpclib_sdks", "hosts", "web_clients"]  # each needs its own environment
 pytest_plugins = ["support.durations", "support.skips", "support.tiers", "support.hangs"]
 
 settings.register_profile("fixed", derandomize=True, database=None, deadline=None)

@@ -50,7 +50,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 
 .PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills postgres floods costs timed mutants wallets \
 	silence demo-etcd threads eager uvloop pure interop proxies grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
-	web-clients manual-layout web-channel windows oldest
+	web-clients manual-layout web-channel windows hosts oldest
 
 ## Longer checks (SHORT=1 shortens them, as the gate and the release check do):
 
@@ -218,6 +218,13 @@ manual-layout: .venv-full/installed docs ## only check in Chromium that no table
 web-channel: .venv-full/group-bench dist/wheel ## test the gRPC-Web and Connect client against connect-es and connectrpc, and in Chromium
 	@if ! $(MAKE) -s .tools/web/installed .tools/web/wheels; then $(call without,the web peers (need npm and its registry)); exit; fi; \
 	$(call isolated,$(BIN)/pytest -q $(WEB_CHANNEL))
+
+# The environment is new for each run, so that it has the newest versions. The packagers need the package index.
+hosts: .venv-full/installed dist/wheel ## run the four transports on Qt and trio-asyncio, and as installed by Poetry, uv and PyInstaller
+	$(PURE)/python -m venv --clear --without-pip .venv-hosts
+	$(PIP) --python .venv-hosts install -q --group hosts dist/*.whl
+	@$(call isolated,$(BIN)/pytest -q tests/hosts/test_loops.py)
+	$(BIN)/pytest -q tests/hosts/test_packagers.py
 
 windows: ## run the quick tests and the README's examples on Windows CPython under Wine: TESTS=path
 	@command -v wine > /dev/null || { $(call without,Wine); exit; }; \
