@@ -92,7 +92,10 @@ def why_no_host(reference: AddressableReference, nodes: Iterable[NodeInfo]) -> s
     text = f"no active node hosts the actor type of {reference}"
     hosts = [info for info in nodes if reference.addressable_type in info.capabilities.addressable_types]
     if not hosts:
-        return f"{text}: check that a running node lists it in NodeCapabilities.addressable_types"
+        return (
+            f"{text}: check that a running node lists it in NodeCapabilities.addressable_types, "
+            "or that it is in the hosts of an EmbeddedNode"
+        )
     if any(can_host(info, reference) for info in hosts):
         return f"{text}, except those that placement= excludes: check it and the nodes' tags"
     return text

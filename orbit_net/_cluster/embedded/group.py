@@ -124,14 +124,14 @@ class GroupMember:
         while unconfirmed:
             for peer in list(unconfirmed):
                 try:
-                    members = await self._client.get_group(peer) or ()
+                    description = await self._client.describe(peer)
                 except OrbitError as error:
                     self._client.report_wait("has an empty log, and founds no Raft group", peer, error)
                     continue
-                if str(own) in members:
+                if description is not None and str(own) in description.members:
                     raise ConfigurationError(
                         f"{own} has an empty log and would found a second Raft group, although {peer} has one with "
-                        f"{printable(_listed(members))}. List all of these in voters, and it copies their log"
+                        f"{printable(_listed(description.members))}. List all of these in voters, and it copies their log"
                     )
                 unconfirmed.remove(peer)
             if unconfirmed:

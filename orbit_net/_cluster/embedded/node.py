@@ -19,6 +19,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._cluster.auth.cluster_security import ClusterSecurity
 from orbit_net._cluster.embedded.claims.client import ClaimClient
+from orbit_net._cluster.embedded.claims.peer_check import check_peer
 from orbit_net._cluster.embedded.claims.service import ClaimService
 from orbit_net._cluster.embedded.folder import DataFolder
 from orbit_net._cluster.embedded.server import GRACE, NodeServer, check_identifies_nodes
@@ -238,6 +239,9 @@ class EmbeddedNode(Openable):
 
     def _start_tasks(self) -> None:
         self._tasks.start_soon(self._client.channels.watch)
+        if self._transactions is not None or self._group is not None:
+            for peer in self._topology.others:
+                self._tasks.start_soon(check_peer, self._topology, self._client, peer)
         if self._transactions is not None and self._agreement is not None:
             self._tasks.start_soon(self._stop_on_failure, self._transactions.wait_stopped)
             self._tasks.start_soon(self._stop_on_failure, self._agreement.run)

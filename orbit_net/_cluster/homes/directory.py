@@ -355,6 +355,10 @@ class HomeDirectory:
         while self._holds:
             await self._changed.wait()
 
+    def check_state(self, actor: AddressableReference) -> None:
+        """Raise like :meth:`check_log`. A program may read any actor's state, which is initial on other nodes."""
+        self.check_log()
+
     def check_log(self) -> None:
         """Raise :class:`TransactionRefused` unless a state that the log lacks is an initial state."""
         if self._failure is not None:

@@ -12,7 +12,7 @@ from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, RpcError, TransactionAborted, TransactionRefused
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.node import EmbeddedNode
-from orbit_net.proto.orbit.embedded import Claim, Placement
+from orbit_net.proto.orbit.embedded import Claim, Placement, Route
 from orbit_net.proto.orbit.embedded.services import ClaimServiceStub
 from orbit_net.server import Server
 from orbit_net.status import Status
@@ -145,7 +145,7 @@ async def test_new_node_waits_until_its_peers_list_it(tmp_path, caplog):
     peers, hosts = peers_named("a", "b"), {"Account": "a", "Stock": "b"}
     async with host("b", peers, tmp_path, hosts) as node:
         async with host("a", {"a": peers["a"]}, tmp_path, ON_A):
-            assert "refuses transactions" in await logged(caplog, "add it there, and restart a")
+            await logged(caplog, "security of both: PERMISSION_DENIED: the caller is not among the other peers")
         async with host("a", peers, tmp_path, hosts):
             await change(node, ANN, TEA)
             assert node.transactions.state(TEA) == 70
@@ -241,7 +241,42 @@ async def test_claim_of_anything_but_a_peer_is_rejected(tmp_path, options, sende
     async with host("b", peers, tmp_path, {}, **options), Channel(peers["b"]) as channel:
         with pytest.raises(RpcError) as raised:
             await ClaimServiceStub(channel).check_claim(
-                Claim(node=sender, placements=[placement], log_id=7, is_binding=True)
+                Claim(route=Route(caller=sender, callee="default:b"), placements=[placement], log_id=7, is_binding=True)
             )
     assert raised.value.status is status
     assert not list(tmp_path.rglob(".hosts.json"))
+
+
+async def test_state_of_another_hosts_actor_is_refused_and_not_initial(tmp_path):
+    peers = peers_named("a", "b")
+    await pay_once(peers, tmp_path, ON_BOTH)
+    async with running(host(name, peers, tmp_path, ON_BOTH) for name in peers) as nodes:
+        for account in ACCOUNTS:
+            owner = await nodes[0].transactions.sender.resolver.resolve_addressable(account)
+            own, other = nodes if owner == NodeId("a") else reversed(nodes)
+            assert own.transactions.state(account) == 70
+            with pytest.raises(TransactionRefused, match="read it with coordinator"):
+                other.transactions.state(account)
+
+
+async def test_node_logs_that_another_peer_responds_at_an_address(tmp_path, caplog):
+    peers = peers_named("a", "b", "c")
+    swapped = peers | {"b": peers["c"], "c": peers["b"]}
+    async with running(
+        [*(host(name, peers, tmp_path, {}) for name in "bc"), host("a", swapped, tmp_path, ON_A)]
+    ) as nodes:
+        assert "default:c responds at this address" in await logged(caplog, "default:a cannot work with default:b")
+        with pytest.raises(TransactionRefused):
+            nodes[2].transactions.state(ANN)
+
+
+async def test_node_logs_that_a_host_lacks_its_participant(tmp_path, caplog):
+    peers = peers_named("a", "b")
+    async with EmbeddedNode("b", peers, data=tmp_path / "b"), host("a", peers, tmp_path, ON_B):
+        assert "does not host 'Account'" in await logged(caplog, "default:a cannot work with default:b")
+
+
+async def test_node_logs_that_a_peer_does_not_list_it(tmp_path, caplog):
+    peers = peers_named("a", "b")
+    async with host("a", {"a": peers["a"]}, tmp_path, ON_A), host("b", peers, tmp_path, ON_A):
+        assert "add it there, and restart a" in await logged(caplog, "default:b cannot work with default:a")

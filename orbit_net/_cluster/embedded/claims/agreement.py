@@ -210,22 +210,28 @@ class Agreement:
         """Let any transaction begin."""
         await anyio.lowlevel.checkpoint()
 
-    def check_log(self) -> None:
-        """Raise :class:`TransactionRefused` before the agreement."""
+    def _check_agreed(self) -> None:
         if not self.verified:
             peers = ", ".join(sorted(map(str, self._unconfirmed))) or "its peers"
             raise TransactionRefused(
                 f"{self._topology.own} has a new folder or new actor types, and waits until {peers} can confirm that: "
-                "start all its peers once",
+                "start all its peers once, and see its log",
                 retryable=True,
             )
 
     def check_read(self, actor: AddressableReference) -> None:
         """Raise :class:`TransactionRefused` before the agreement, or for an actor of another host."""
-        self.check_log()
+        self._check_hosted(actor, "pass the same hosts and peers to all nodes")
+
+    def check_state(self, actor: AddressableReference) -> None:
+        """Raise like :meth:`check_read`."""
+        self._check_hosted(actor, "read it with coordinator.snapshot(), which works on any node")
+
+    def _check_hosted(self, actor: AddressableReference, remedy: str) -> None:
+        self._check_agreed()
         own, owner_of = self._topology.own, self._resolver.cached_owner
         if actor not in self._participants.core.states and all(owner_of(form) != own for form in forms(actor)):
-            raise TransactionRefused(f"{actor} does not belong on {own}: pass the same hosts to all nodes")
+            raise TransactionRefused(f"{actor} does not belong on {own}: {remedy}")
 
     def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
         """Raise like :meth:`check_read`."""

@@ -28,8 +28,8 @@ class Claim:
     is_starting: bool = False
 
 
-def claim_to_proto(claim: Claim) -> proto.Claim:
-    """Return the message of a claim."""
+def claim_to_proto(claim: Claim, callee: str) -> proto.Claim:
+    """Return the message of a claim to one peer."""
     placements = [
         proto.Placement(
             actor_type=actor_type,
@@ -40,7 +40,7 @@ def claim_to_proto(claim: Claim) -> proto.Claim:
         for actor_type, hosts in claim.hosts.items()
     ]
     return proto.Claim(
-        node=claim.node,
+        route=proto.Route(caller=claim.node, callee=callee),
         placements=placements,
         log_id=claim.log_id,
         folder=claim.folder,
@@ -50,14 +50,14 @@ def claim_to_proto(claim: Claim) -> proto.Claim:
     )
 
 
-def claim_from_proto(message: proto.Claim) -> Claim:
-    """Return the claim of a message. Raises :class:`DecodeError` for one that contradicts itself."""
+def claim_from_proto(message: proto.Claim, node: str) -> Claim:
+    """Return the claim of the caller ``node``. Raises :class:`DecodeError` for one that contradicts itself."""
     hosts = {each.actor_type: tuple(sorted(each.hosts)) for each in message.placements}
     stored_types = frozenset(each.actor_type for each in message.placements if each.is_stored)
-    if any(not message.log_id or message.node not in hosts[actor_type] for actor_type in stored_types):
+    if any(not message.log_id or node not in hosts[actor_type] for actor_type in stored_types):
         raise DecodeError("a node that stores an actor type must be one of its hosts, and have a log_id")
     return Claim(
-        message.node,
+        node,
         hosts,
         stored_types,
         recorded_types=frozenset(each.actor_type for each in message.placements if each.is_recorded),

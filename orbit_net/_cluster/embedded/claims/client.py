@@ -17,7 +17,7 @@ from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import RpcError
-from orbit_net.proto.orbit.embedded import GroupRequest
+from orbit_net.proto.orbit.embedded import Route
 from orbit_net.proto.orbit.embedded.services import ClaimServiceStub
 from orbit_net.status import Status
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.embedded.claims.claim import Claim
     from orbit_net._cluster.embedded.topology import Topology
     from orbit_net.model import NodeId
+    from orbit_net.proto.orbit.embedded import NodeDescription
     from orbit_net.security import ClusterSecurity
 
 Response = TypeVar("Response")
@@ -52,15 +53,14 @@ class ClaimClient:
 
     async def check_claim(self, peer: NodeId, claim: Claim) -> str | None:
         """Return a peer's objection, which is empty if it has none."""
-        request, timeout = claim_to_proto(claim), TIMEOUT if claim.is_starting else LONG_TIMEOUT
+        request, timeout = claim_to_proto(claim, str(peer)), TIMEOUT if claim.is_starting else LONG_TIMEOUT
         response = await self._call(peer, lambda stub: stub.check_claim(request, timeout=timeout))
         return None if response is None else response.objection
 
-    async def get_group(self, peer: NodeId) -> list[str] | None:
-        """Return the members of a peer's Raft group."""
-        request = GroupRequest(node=str(self._topology.own))
-        response = await self._call(peer, lambda stub: stub.get_group(request, timeout=TIMEOUT))
-        return None if response is None else response.members
+    async def describe(self, peer: NodeId) -> NodeDescription | None:
+        """Return what a peer runs."""
+        route = Route(caller=str(self._topology.own), callee=str(peer))
+        return await self._call(peer, lambda stub: stub.describe(route, timeout=LONG_TIMEOUT))
 
     async def _call(self, peer: NodeId, call: Callable[[ClaimServiceStub], Awaitable[Response]]) -> Response | None:
         async with self.channels.make(str(self._topology.addresses[peer])) as channel:
@@ -76,5 +76,5 @@ class ClaimClient:
         status = error.status if isinstance(error, RpcError) else None
         limiter = self._waits.setdefault((peer, consequence, status), LogRateLimiter.for_connections())
         if limiter.count(anyio.current_time()):
-            text = "%s %s until %s responds at %s. Start that node, or correct peers: %s"
+            text = "%s %s until %s responds at %s. Start that node, and check the peers and security of both: %s"
             _log.warning(text, self._topology.own, consequence, peer, self._topology.addresses[peer], error)

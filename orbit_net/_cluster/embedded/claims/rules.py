@@ -44,13 +44,15 @@ class Judge:
             return (
                 f"the folder {claim.folder} of {claim.node} is new or obsolete: {self.name} knows that its states are "
                 f"in another folder, which was at {known.folder}. Check data= and its volume. If that folder is lost, "
-                f"pass replaces='{known.log_id:x}': its built-in participants then start from their initial state"
+                f"pass replaces='{known.log_id:x}': its built-in participants then start from their initial state. "
+                "Never start it on the lost folder again"
             )
         for actor_type, hosts in claim.hosts.items():
             expected = self._expected_hosts(claim, actor_type)
             if expected and expected != hosts:
+                source = "its folder was last used with" if claim.node == self.name else f"{self.name} has"
                 return (
-                    f"{claim.node} places {actor_type!r} on {_listed(hosts)}, but {self.name} has it on "
+                    f"{claim.node} places {actor_type!r} on {_listed(hosts)}, but {source} it on "
                     f"{_listed(expected)}. Pass the same hosts to all nodes. To change the hosts of stored states, "
                     "stop all nodes and run orbit_net.transactions.move_states()"
                 )

@@ -10,7 +10,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._cluster.auth.member_gate import MemberGate
 from orbit_net._cluster.embedded.claims.claim import claim_from_proto
 from orbit_net.errors import DecodeError, StorageError
-from orbit_net.proto.orbit.embedded import ClaimResponse, GroupResponse
+from orbit_net.proto.orbit.embedded import ClaimResponse, NodeDescription
 from orbit_net.proto.orbit.embedded.services import ClaimServiceBase
 from orbit_net.server import current_call
 from orbit_net.status import Status
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.embedded.folder import DataFolder
     from orbit_net._cluster.embedded.topology import Topology
     from orbit_net.model import NodeId
-    from orbit_net.proto.orbit.embedded import Claim, GroupRequest
+    from orbit_net.proto.orbit.embedded import Claim, Route
     from orbit_net.security import ClusterSecurity
 
 
@@ -51,9 +51,9 @@ class ClaimService(ClaimServiceBase):
 
     async def check_claim(self, request: Claim) -> ClaimResponse:
         """Return the objection to a peer's claim. Any error leaves that peer waiting."""
-        peer = self._authenticate(request.node)
+        peer = self._authenticate(request.route)
         try:
-            objection = await self.record.check(claim_from_proto(request))
+            objection = await self.record.check(claim_from_proto(request, str(peer)))
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
         except StorageError as error:
@@ -62,15 +62,17 @@ class ClaimService(ClaimServiceBase):
             self.on_peer_start(peer)
         return ClaimResponse(objection=objection or "")
 
-    async def get_group(self, request: GroupRequest) -> GroupResponse:
-        """Return the members of this node's Raft group."""
-        self._authenticate(request.node)
-        return GroupResponse(members=sorted(self.group_members()))
+    async def describe(self, request: Route) -> NodeDescription:
+        """Return the members of this node's Raft group, and the actor types that it hosts."""
+        self._authenticate(request)
+        return NodeDescription(members=sorted(self.group_members()), actor_types=self._topology.hosted_types)
 
-    def _authenticate(self, name: str) -> NodeId:
-        if name not in self._peers:
-            own = self._topology.own
-            remedy = "check the addresses in peers" if name == str(own) else f"add it there, and restart {own.key}"
-            raise GRPCError(Status.PERMISSION_DENIED, f"the caller is not among the other peers of {own}: {remedy}")
-        self._gate.check(current_call(), self._peers[name])
-        return self._peers[name]
+    def _authenticate(self, route: Route | None) -> NodeId:
+        own = self._topology.own
+        if route is None or route.callee != str(own):
+            raise GRPCError(Status.FAILED_PRECONDITION, f"{own} responds at this address: correct the caller's peers")
+        if route.caller not in self._peers:
+            text = f"the caller is not among the other peers of {own}: add it there, and restart {own.key}"
+            raise GRPCError(Status.PERMISSION_DENIED, text)
+        self._gate.check(current_call(), self._peers[route.caller])
+        return self._peers[route.caller]

@@ -270,7 +270,10 @@ async def _destination(actor: AddressableReference, resolver: NodeResolver, key_
     owners = {form.key: owner for form in forms(actor) if (owner := await owner_of(resolver, form)) is not None}
     nodes = set(owners.values())
     if not nodes:
-        raise ConfigurationError(f"cannot move {actor}: the resolver has no node for it. Let a node host its type")
+        raise ConfigurationError(
+            f"cannot move {actor}: the resolver has no node for it. Let a node host its type. With hosts, pass all of "
+            "them, and the folder of each host"
+        )
     if len(nodes) == 1:
         return nodes.pop()
     key = None if key_of is None else key_of(actor)

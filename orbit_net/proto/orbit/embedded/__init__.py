@@ -6,15 +6,15 @@ from orbit_net import message as _pb
 
 from ...message_pool import default_message_pool
 
-__all__ = ["Claim", "ClaimResponse", "GroupRequest", "GroupResponse", "Placement"]
+__all__ = ["Claim", "ClaimResponse", "NodeDescription", "Placement", "Route"]
 
 
 @_pb.dataclass
 class Claim(_pb.Message, name="orbit.embedded.Claim", pool=default_message_pool):
     """Where a node keeps the states of its built-in participants, and where it expects those of each actor type."""
 
-    node: "str" = _pb.declare(1, "string")
-    """The claiming node, as "namespace:key"."""
+    route: "Route | None" = _pb.declare(1, "message", optional=True)
+    """The claiming node, and the peer that it means to ask."""
 
     placements: "list[Placement]" = _pb.declare(2, "message", repeated=True)
     """The placement of each actor type."""
@@ -44,19 +44,14 @@ class ClaimResponse(_pb.Message, name="orbit.embedded.ClaimResponse", pool=defau
 
 
 @_pb.dataclass
-class GroupRequest(_pb.Message, name="orbit.embedded.GroupRequest", pool=default_message_pool):
-    """Asks for the members of a Raft group."""
-
-    node: "str" = _pb.declare(1, "string")
-    """The calling node, as "namespace:key"."""
-
-
-@_pb.dataclass
-class GroupResponse(_pb.Message, name="orbit.embedded.GroupResponse", pool=default_message_pool):
-    """The members of a Raft group."""
+class NodeDescription(_pb.Message, name="orbit.embedded.NodeDescription", pool=default_message_pool):
+    """What a node runs."""
 
     members: "list[str]" = _pb.declare(1, "string", repeated=True)
-    """Each as "namespace:key"; none if the callee runs no Raft, or has an empty log."""
+    """The members of its Raft group, each as "namespace:key"; none if it runs no Raft, or has an empty log."""
+
+    actor_types: "list[str]" = _pb.declare(2, "string", repeated=True)
+    """The actor types that it hosts."""
 
 
 @_pb.dataclass
@@ -76,21 +71,33 @@ class Placement(_pb.Message, name="orbit.embedded.Placement", pool=default_messa
     """Whether the claiming node's own record has these hosts, as it does after a move of states."""
 
 
+@_pb.dataclass
+class Route(_pb.Message, name="orbit.embedded.Route", pool=default_message_pool):
+    """The two ends of a call, each as "namespace:key". A callee with another name rejects the call."""
+
+    caller: "str" = _pb.declare(1, "string")
+    """The calling node."""
+
+    callee: "str" = _pb.declare(2, "string")
+    """The node that the caller expects at this address."""
+
+
 _pb.register_files(
     default_message_pool,
     {
         'orbit/embedded/claims.proto':
-        b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\xe1\x01\x0a\x05Claim\x12\x12\x0a\x04node\x18\x01"
-        b" \x01(\x09R\x04node\x129\x0a\x0aplacements\x18\x02 \x03(\x0b2\x19.orbit.embedded.PlacementR\x0aplacements"
-        b"\x12\x15\x0a\x06log_id\x18\x03 \x01(\x04R\x05logId\x12\x16\x0a\x06folder\x18\x04 \x01(\x09R\x06folder\x12"
-        b"\x1a\x0a\x08replaces\x18\x05 \x03(\x04R\x08replaces\x12\x1d\x0a\x0ais_binding\x18\x06 \x01(\x08R\x09isBindin"
-        b"g\x12\x1f\x0a\x0bis_starting\x18\x07 \x01(\x08R\x0aisStarting\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type"
-        b"\x18\x01 \x01(\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored"
-        b"\x18\x03 \x01(\x08R\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimR"
-        b"esponse\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"\"\x0a\x0cGroupRequest\x12\x12\x0a\x04node"
-        b"\x18\x01 \x01(\x09R\x04node\")\x0a\x0dGroupResponse\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members2"
-        b"\x9b\x01\x0a\x0cClaimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.Clai"
-        b"mResponse\x12G\x0a\x08GetGroup\x12\x1c.orbit.embedded.GroupRequest\x1a\x1d.orbit.embedded.GroupResponseb\x06"
-        b"proto3",
+        b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\xfa\x01\x0a\x05Claim\x12+\x0a\x05route\x18\x01 "
+        b"\x01(\x0b2\x15.orbit.embedded.RouteR\x05route\x129\x0a\x0aplacements\x18\x02 \x03(\x0b2\x19.orbit.embedded.P"
+        b"lacementR\x0aplacements\x12\x15\x0a\x06log_id\x18\x03 \x01(\x04R\x05logId\x12\x16\x0a\x06folder\x18\x04 \x01"
+        b"(\x09R\x06folder\x12\x1a\x0a\x08replaces\x18\x05 \x03(\x04R\x08replaces\x12\x1d\x0a\x0ais_binding\x18\x06 "
+        b"\x01(\x08R\x09isBinding\x12\x1f\x0a\x0bis_starting\x18\x07 \x01(\x08R\x0aisStarting\"~\x0a\x09Placement\x12"
+        b"\x1d\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12"
+        b"\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisReco"
+        b"rded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"7\x0a\x05Route\x12"
+        b"\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\"L\x0a"
+        b"\x0fNodeDescription\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18\x02 "
+        b"\x03(\x09R\x0aactorTypes2\x96\x01\x0a\x0cClaimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim"
+        b"\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08Describe\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedd"
+        b"ed.NodeDescriptionb\x06proto3",
     },
 )

@@ -12,7 +12,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net.client import CallOptions, Stub, UnaryCall
 from orbit_net.server import Service
 
-from . import Claim, ClaimResponse, GroupRequest, GroupResponse
+from . import Claim, ClaimResponse, NodeDescription, Route
 
 __all__ = ["ClaimServiceBase", "ClaimServiceStub"]
 
@@ -26,10 +26,10 @@ class ClaimServiceStub(Stub):
             "/orbit.embedded.ClaimService/CheckClaim", request, ClaimResponse, request_type=Claim, **options
         )
 
-    def get_group(self, request: GroupRequest, **options: Unpack[CallOptions]) -> UnaryCall[GroupResponse]:
-        """Returns the members of the callee's Raft group."""
+    def describe(self, request: Route, **options: Unpack[CallOptions]) -> UnaryCall[NodeDescription]:
+        """Returns what the callee runs."""
         return self._unary_unary(
-            "/orbit.embedded.ClaimService/GetGroup", request, GroupResponse, request_type=GroupRequest, **options
+            "/orbit.embedded.ClaimService/Describe", request, NodeDescription, request_type=Route, **options
         )
 
 
@@ -40,9 +40,9 @@ class ClaimServiceBase(Service):
         """Compares a claim with the callee's record, and stores a binding claim to which it has no objection."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.embedded.ClaimService/CheckClaim is not implemented")
 
-    async def get_group(self, request: GroupRequest) -> GroupResponse:
-        """Returns the members of the callee's Raft group."""
-        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.embedded.ClaimService/GetGroup is not implemented")
+    async def describe(self, request: Route) -> NodeDescription:
+        """Returns what the callee runs."""
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.embedded.ClaimService/Describe is not implemented")
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handler of each route."""
@@ -50,8 +50,8 @@ class ClaimServiceBase(Service):
             "/orbit.embedded.ClaimService/CheckClaim": Handler(
                 self._unary_unary(self.check_claim), Cardinality.UNARY_UNARY, Claim, ClaimResponse
             ),
-            "/orbit.embedded.ClaimService/GetGroup": Handler(
-                self._unary_unary(self.get_group), Cardinality.UNARY_UNARY, GroupRequest, GroupResponse
+            "/orbit.embedded.ClaimService/Describe": Handler(
+                self._unary_unary(self.describe), Cardinality.UNARY_UNARY, Route, NodeDescription
             ),
         }
 

@@ -6,22 +6,23 @@ __all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # orbit/embedded/claims.proto
-    b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\xe1\x01\x0a\x05Claim\x12\x12\x0a\x04node\x18\x01 "
-    b"\x01(\x09R\x04node\x129\x0a\x0aplacements\x18\x02 \x03(\x0b2\x19.orbit.embedded.PlacementR\x0aplacements\x12\x15"
-    b"\x0a\x06log_id\x18\x03 \x01(\x04R\x05logId\x12\x16\x0a\x06folder\x18\x04 \x01(\x09R\x06folder\x12\x1a\x0a\x08rep"
-    b"laces\x18\x05 \x03(\x04R\x08replaces\x12\x1d\x0a\x0ais_binding\x18\x06 \x01(\x08R\x09isBinding\x12\x1f\x0a\x0bis"
-    b"_starting\x18\x07 \x01(\x08R\x0aisStarting\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09a"
-    b"ctorType\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStore"
-    b"d\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objection"
-    b"\x18\x01 \x01(\x09R\x09objection\"\"\x0a\x0cGroupRequest\x12\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\")\x0a"
-    b"\x0dGroupResponse\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members2\x9b\x01\x0a\x0cClaimService\x12B\x0a\x0a"
-    b"CheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.ClaimResponse\x12G\x0a\x08GetGroup\x12\x1c.orbit."
-    b"embedded.GroupRequest\x1a\x1d.orbit.embedded.GroupResponseb\x06proto3",
+    b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\xfa\x01\x0a\x05Claim\x12+\x0a\x05route\x18\x01 \x01("
+    b"\x0b2\x15.orbit.embedded.RouteR\x05route\x129\x0a\x0aplacements\x18\x02 \x03(\x0b2\x19.orbit.embedded.PlacementR"
+    b"\x0aplacements\x12\x15\x0a\x06log_id\x18\x03 \x01(\x04R\x05logId\x12\x16\x0a\x06folder\x18\x04 \x01(\x09R\x06fol"
+    b"der\x12\x1a\x0a\x08replaces\x18\x05 \x03(\x04R\x08replaces\x12\x1d\x0a\x0ais_binding\x18\x06 \x01(\x08R\x09isBin"
+    b"ding\x12\x1f\x0a\x0bis_starting\x18\x07 \x01(\x08R\x0aisStarting\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type"
+    b"\x18\x01 \x01(\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18"
+    b"\x03 \x01(\x08R\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse"
+    b"\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"7\x0a\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01("
+    b"\x09R\x06caller\x12\x16\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\"L\x0a\x0fNodeDescription\x12\x18\x0a\x07memb"
+    b"ers\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18\x02 \x03(\x09R\x0aactorTypes2\x96\x01\x0a\x0cCl"
+    b"aimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08"
+    b"Describe\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
     'orbit.embedded.Claim': 'Where a node keeps the states of its built-in participants, and where it expects those of each actor type.',
-    'orbit.embedded.Claim.node': 'The claiming node, as "namespace:key".',
+    'orbit.embedded.Claim.route': 'The claiming node, and the peer that it means to ask.',
     'orbit.embedded.Claim.placements': 'The placement of each actor type.',
     'orbit.embedded.Claim.log_id': "The ID of the node's vote log; 0 if it stores no states.",
     'orbit.embedded.Claim.folder': "The path of the node's folder, for error messages.",
@@ -35,11 +36,13 @@ COMMENTS: dict[str, str] = {
     'orbit.embedded.Placement.is_recorded': "Whether the claiming node's own record has these hosts, as it does after a move of states.",
     'orbit.embedded.ClaimResponse': 'The result of the check of a claim.',
     'orbit.embedded.ClaimResponse.objection': 'Why the node must not run, and the remedy; empty if it may.',
-    'orbit.embedded.GroupRequest': 'Asks for the members of a Raft group.',
-    'orbit.embedded.GroupRequest.node': 'The calling node, as "namespace:key".',
-    'orbit.embedded.GroupResponse': 'The members of a Raft group.',
-    'orbit.embedded.GroupResponse.members': 'Each as "namespace:key"; none if the callee runs no Raft, or has an empty log.',
+    'orbit.embedded.Route': 'The two ends of a call, each as "namespace:key". A callee with another name rejects the call.',
+    'orbit.embedded.Route.caller': 'The calling node.',
+    'orbit.embedded.Route.callee': 'The node that the caller expects at this address.',
+    'orbit.embedded.NodeDescription': 'What a node runs.',
+    'orbit.embedded.NodeDescription.members': 'The members of its Raft group, each as "namespace:key"; none if it runs no Raft, or has an empty log.',
+    'orbit.embedded.NodeDescription.actor_types': 'The actor types that it hosts.',
     'orbit.embedded.ClaimService': 'Served by each embedded node that has a folder or a shared log. Only its peers may call it.',
     'orbit.embedded.ClaimService.CheckClaim': "Compares a claim with the callee's record, and stores a binding claim to which it has no objection.",
-    'orbit.embedded.ClaimService.GetGroup': "Returns the members of the callee's Raft group.",
+    'orbit.embedded.ClaimService.Describe': 'Returns what the callee runs.',
 }

@@ -9,7 +9,7 @@ from typing import Unpack
 from orbit_net.client import CallOptions
 from orbit_net.sync import Stub
 
-from . import Claim, ClaimResponse, GroupRequest, GroupResponse
+from . import Claim, ClaimResponse, NodeDescription, Route
 
 __all__ = ["ClaimServiceStub"]
 
@@ -23,8 +23,8 @@ class ClaimServiceStub(Stub):
             "/orbit.embedded.ClaimService/CheckClaim", request, ClaimResponse, request_type=Claim, **options
         )
 
-    def get_group(self, request: GroupRequest, **options: Unpack[CallOptions]) -> GroupResponse:
-        """Returns the members of the callee's Raft group."""
+    def describe(self, request: Route, **options: Unpack[CallOptions]) -> NodeDescription:
+        """Returns what the callee runs."""
         return self._unary_unary(
-            "/orbit.embedded.ClaimService/GetGroup", request, GroupResponse, request_type=GroupRequest, **options
+            "/orbit.embedded.ClaimService/Describe", request, NodeDescription, request_type=Route, **options
         )
