@@ -1549,7 +1549,7 @@ def test_successor_is_never_a_learner():
     assert net.elect("a").tracker.successor() is None
 
 
-def test_new_leader_sends_no_snapshot_to_a_follower_that_was_unreachable_but_has_the_entries():
+def test_new_leader_sends_no_snapshot_to_a_restarted_node_that_has_the_entries():
     net = Net()
     net.elect("a")
     for number in range(5):
@@ -1561,6 +1561,7 @@ def test_new_leader_sends_no_snapshot_to_a_follower_that_was_unreachable_but_has
     leader = net.elect("b")
     leader.report_unreachable("a")
     net.settle()
+    net.nodes["a"].restart()  # it no longer knows its commit index, which would otherwise show what it has
     net.heal()
     net.tick(10)
     assert (net["a"].log.last_index, net.snapshots()) == (leader.log.last_index, [])
