@@ -131,7 +131,7 @@ class GroupMember:
                 if description is not None and str(own) in description.members:
                     raise ConfigurationError(
                         f"{own} has an empty log and would found a second Raft group, although {peer} has one with "
-                        f"{printable(_listed(description.members))}. List all of these in voters, and it copies their log"
+                        f"{printable(_listed(description.members))}. List all of these in voters, to copy their log"
                     )
                 unconfirmed.remove(peer)
             if unconfirmed:
