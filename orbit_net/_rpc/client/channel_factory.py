@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from copy import copy
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -71,10 +70,13 @@ class ChannelFactory:
 
     def with_connector(self, connector: Callable[[str], Awaitable[ByteStream]]) -> ChannelFactory:
         """Return a factory whose channels differ only in their route: each has one connection from ``connector``."""
-        factory = copy(self)
-        factory._connector = connector  # noqa: SLF001 - of this class
-        factory._options = self._options | {"proxy": None, "balancing": None}  # noqa: SLF001
-        return factory
+        return ChannelFactory(
+            tls=self.loaded,
+            interceptors=self.interceptors,
+            connector=connector,
+            size_setting=self._size_setting,
+            **self._options | {"proxy": None, "balancing": None},
+        )
 
     def connector(self, target: str) -> Callable[[], Awaitable[ByteStream]] | None:
         """Return the connector for ``target``; None means a socket."""

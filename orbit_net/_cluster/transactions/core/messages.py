@@ -94,6 +94,9 @@ class _RefusalMark:
     """The slots of :mod:`.refusals`. As fields, they would change how votes compare."""
 
     __slots__ = ("_is_outage", "_is_refusal")
+    if TYPE_CHECKING:  # otherwise they would be among the type hints of a vote
+        _is_outage: bool
+        _is_refusal: bool
 
 
 @set_module("orbit_net.transactions")
