@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from orbit_net.health import ServingStatus
 from orbit_net.model import AddressableReference
 from orbit_net.node import EmbeddedNode
+from orbit_net.proto.orbit.embedded import Claim
 from orbit_net.raft import KeyValueStore
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from support.etcd_server import free_ports
@@ -13,6 +14,11 @@ from support.settle import until
 ANN, TEA = AddressableReference.of("Account", "ann"), AddressableReference.of("Stock", "tea")
 ACCOUNTS = [AddressableReference.of("Account", f"user{number}") for number in range(12)]
 """Enough for each of three hosts to get one."""
+CLAIM_CALLS = {
+    "orbit.embedded.ClaimService/CheckClaim": lambda stub, route: stub.check_claim(Claim(route=route)),
+    "orbit.embedded.ClaimService/Describe": lambda stub, route: stub.describe(route),
+}
+"""A harmless call of each method that only embedded nodes serve."""
 
 
 class Amount:

@@ -28,6 +28,7 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.bank_node import Counter
 from support.certificates import HOSTS, Authority
+from support.embedded_nodes import CLAIM_CALLS
 from support.etcd_server import free_ports
 from support.raftmembers import stand
 from support.settle import until
@@ -208,6 +209,7 @@ def test_authorization_matrix_covers_every_method_of_every_cluster_service():
     node = OrbitNode(config_of("a", {"a": "127.0.0.1:1"}, ClusterSecurity(secret=SECRET)))
     listed = {path for path, _, _ in TABLE}
     assert {path.removeprefix("/") for path in handlers_of(node)} == listed
+    listed |= CLAIM_CALLS.keys()  # only an EmbeddedNode serves these, and its own tests have their callers
     for file in (ROOT / "protos" / "orbit").rglob("*.proto"):  # also a service that a node does not serve by default
         text = file.read_text("utf-8")
         [package] = re.findall(r"^package (\S+);", text, re.MULTILINE)

@@ -5,13 +5,15 @@ import json
 import pytest
 
 from orbit_net.actors import connect
-from orbit_net.client import Channel
+from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
 from orbit_net.model import NodeId
 from orbit_net.node import EmbeddedNode
 from orbit_net.proto.orbit.consensus import VoteRequestProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
+from orbit_net.proto.orbit.embedded import Route
+from orbit_net.proto.orbit.embedded.services import ClaimServiceStub
 from orbit_net.proto.orbit.node import DrainRequest
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, HealthCheckRequest
@@ -21,7 +23,7 @@ from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.raft import ReplicatedKeyValue
 from orbit_net.security import ClusterSecurity
 from orbit_net.status import Status
-from support.embedded_nodes import ANN, Amount, change, member, peers_named, running, secret
+from support.embedded_nodes import ANN, CLAIM_CALLS, Amount, change, host, member, peers_named, running, secret
 
 pytestmark = pytest.mark.anyio
 
@@ -108,3 +110,19 @@ async def test_nodes_and_clients_authenticate_by_certificate(tmp_path, site):
         async with Channel(peers["a"], tls=site.for_client()) as channel:
             info = ConnectionServiceStub(channel).get_connection_info(ConnectionInfoRequestProto())
             assert await status_of(info) is Status.UNAUTHENTICATED
+
+
+@pytest.mark.parametrize("call", CLAIM_CALLS.values(), ids=CLAIM_CALLS)
+@pytest.mark.parametrize("options", [{}, {"authenticate": BearerAuthentication(verify)}], ids=["closed", "token"])
+async def test_claim_service_serves_only_the_peer_that_a_call_names(tmp_path, call, options):
+    peers, route = peers_named("a", "b", "c"), Route(caller="default:b", callee="default:a")
+    token = BearerToken("token-of-ann", allow_plaintext=True)
+
+    async def call_as(name):
+        settings = ChannelSettings(authenticate=name and secret().prover(NodeId(name)))
+        async with Channel(peers["a"], settings=settings, interceptors=[token]) as channel:
+            await call(ClaimServiceStub(channel), route)
+
+    async with host("a", peers, tmp_path, {}, security=secret(), **options):
+        await call_as("b")
+        assert [await status_of(call_as(name)) for name in (None, "c", "x")] == [Status.PERMISSION_DENIED] * 3
