@@ -1,7 +1,7 @@
 """The compatibility gate for names, signatures, exception bases, commands, flags and configuration keys.
 
 ``api-RELEASE.txt``
-    The API of a release. It never changes.
+    What a release added to the API. It never changes.
 ``api-unreleased.txt``
     What has become public since the last release. ``--record`` adds lines to it and never deletes one. To make a
     release, rename it to ``api-VERSION.txt`` and record again.
