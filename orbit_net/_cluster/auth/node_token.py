@@ -1,4 +1,8 @@
-"""The client's side of node tokens. :mod:`orbit_net._rpc.server.node_tokens` explains them."""
+"""The client's side of node tokens. :mod:`orbit_net._rpc.server.node_tokens` explains them.
+
+After a server restarts behind a proxy, a program's own service sees the next calls of each node without an identity.
+The node then proves the secret again.
+"""
 
 from __future__ import annotations
 

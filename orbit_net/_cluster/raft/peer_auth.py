@@ -1,4 +1,10 @@
-"""Authentication of Raft peers, by cluster ID and, if configured, by certificate or shared secret."""
+"""Authentication of Raft peers, by cluster ID and, if configured, by certificate or shared secret.
+
+With or without security, a node rejects messages with a contradictory log, an invalid membership, or a term that is
+over 2³² ahead of its own. ``consensus.recognition.refused`` counts both the invalid and the unauthenticated messages.
+
+If a member's own term is that far ahead, the others ignore it. Treat that member as a lost disk.
+"""
 
 from __future__ import annotations
 

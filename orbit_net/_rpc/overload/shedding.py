@@ -1,10 +1,11 @@
 """The status of a shed call, and the services whose calls are never queued or shed.
 
-Further rules:
+The exempt services are ``grpc.health.v1.Health``, both versions of ``ServerReflection``, ``grpc.channelz.v1.Channelz``,
+``xds.service.orca.v3.OpenRcaService``, and orbit_net's own services in ``orbit.*`` and ``etcdserverpb``. A service that
+a program defines in those protobuf packages is not exempt.
 
-- Exempt services: These are never shed: ``grpc.health.v1.Health``, both versions of ``ServerReflection``,
-  ``grpc.channelz.v1.Channelz``, ``xds.service.orca.v3.OpenRcaService``, and orbit_net's own services in ``orbit.*`` and
-  ``etcdserverpb``. A service that you define in those protobuf packages is not exempt.
+Load control treats other calls as follows:
+
 - Different timeouts: The server detects overload from missed deadlines, and does so separately for each group of calls.
   A group is the calls of one method whose timeouts are within a factor of about two. So clients with short timeouts do
   not cause the shedding of calls with long timeouts.
@@ -18,11 +19,10 @@ Further rules:
 - Order on trio: trio may start calls that arrive together in their order of arrival or in reverse, whether or not they
   have waited in a queue.
 - A status details codec with its own format: A shed call has no ``RetryInfo``.
-- The end of an overload: Shedding ends when the queue of calls that wait to start is empty.
-- The end of an overload in a queue that calls join after their start, such as an actor's mailbox: Shedding ends one
-  call timeout after that queue has emptied.
-- The end of an overload, if a fixed number of callers keeps the queue filled: Shedding ends within about ten call
-  timeouts, provided that the callers' latency is below half of their timeout.
+
+Shedding ends when the queue of calls that wait to start is empty. For a queue that calls join after their start, such
+as an actor's mailbox, it ends one call timeout later. If a fixed number of callers keeps the queue filled, it ends
+within about ten call timeouts, provided that their latency is below half of their timeout.
 
 With ``ConcurrencyLimit()``, a backend that slows suddenly gets no limit. A call without a deadline counts as late after
 1 s plus three times the usual latency, and can then be refused too.

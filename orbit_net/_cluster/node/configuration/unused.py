@@ -3,26 +3,28 @@
 A setting that demands a protection which cannot be given is an error, raised where its section is built. One that is
 merely unused gets a warning, whose text comes from here.
 
-These are the cases:
+These are errors:
 
-- ``client_verification = "required"`` or ``security.private_key``, without a certificate: error.
-- ``trust_loopback = false`` with loopback in ``trusted``, or with the Raft directory and no node identity: error.
-- ``ORBIT_NET_SECURITY_CLIENT_VERIFICATION=required``, if ``orbit-net serve`` runs a plain server without TLS: error.
+- ``client_verification = "required"`` or ``security.private_key``, without a certificate.
+- ``trust_loopback = false`` with loopback in ``trusted``, or with the Raft directory and no node identity.
+- ``ORBIT_NET_SECURITY_CLIENT_VERIFICATION=required``, if ``orbit-net serve`` runs a plain server without TLS.
 - A protection in ``[security]``, if the application of ``orbit-net serve`` builds its node without security or without
-  the demanded TLS: error.
-- Other security variables, if ``orbit-net serve`` runs a plain server: warning.
-- A misspelt security variable, ``ORBIT_NET_CONFIG`` or ``ORBIT_NET_NODE_NAME``, on such a server: warning.
-- ``authorize``, on a node that has your own services but neither ``authenticate`` nor an interceptor: warning.
-- A certificate that does not name its node, if the node has peers and no other identity: warning.
-- ``authenticate`` with loopback in ``trusted``: warning.
-- A placeholder such as ``${SECRET}`` in ``secrets``, or a ``[security]`` with only ``secrets = []``: warning.
-- ``minimum_version`` or ``directory.private_key``, without a certificate: warning.
-- A server's ``ca`` without ``client_verification``, which can be ``"none"`` if the ``ca`` is only for channels:
-  warning.
-- ``ClusterSecurity.tls`` of a service whose server has no ``tls=``: warning.
-- A security variable that the file or the program overrides: warning.
+  the demanded TLS.
+
+These get a warning:
+
+- Other security variables, if ``orbit-net serve`` runs a plain server.
+- A misspelt security variable, ``ORBIT_NET_CONFIG`` or ``ORBIT_NET_NODE_NAME``, on a plain server.
+- ``authorize``, on a node that has your own services but neither ``authenticate`` nor an interceptor.
+- A certificate that does not name its node, if the node has peers and no other identity.
+- ``authenticate`` with loopback in ``trusted``.
+- A placeholder such as ``${SECRET}`` in ``secrets``, or a ``[security]`` with only ``secrets = []``.
+- ``minimum_version`` or ``directory.private_key``, without a certificate.
+- A server's ``ca`` without ``client_verification``, which can be ``"none"`` if the ``ca`` is only for channels.
+- ``ClusterSecurity.tls`` of a service whose server has no ``tls=``.
+- A security variable that the file or the program overrides.
 - etcd's credentials without etcd, ``directory.protected`` without a key space, or access keys of ``[web]`` without
-  ``enabled``: warning.
+  ``enabled``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,24 @@
-"""Applies committed Raft entries and snapshots to the state machine, in bounded batches."""
+"""Applies committed Raft entries and snapshots to the state machine, in bounded batches.
+
+Unusual state machines are treated as follows:
+
+- ``apply`` calls ``consensus.close()``: no later command is applied. If it then raises, its own command does not count
+  as applied either.
+- A restore raises ``RuntimeError`` in ``start()``, as ``asyncio.run()`` does on an event loop: it is repeated on a
+  worker thread, with a warning.
+- ``apply`` is missing, is a generator or is an ``async def``: a warning when the node is created. It takes part in
+  elections, but ``propose`` raises ``ConfigurationError``.
+- A decorator hides an ``async def apply``: ``propose`` raises ``RaftError``, and the command has no effect.
+
+The nodes without the proposer log an exception of ``apply`` as a warning, because it may be a bug that only they have.
+They repeat the warning at most once an hour.
+
+A plain ``apply`` may return the coroutine of a function with another name, as in ``return self.notify()``. The proposer
+gets that coroutine as ``applied.result``, and can await it.
+
+A subclass of ``KeyValueStore`` with its own ``apply`` also gets keys that are no strings, and must store or refuse them
+itself.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Excludes from Raft quorums the members that persist no log, or that started empty and have not caught up."""
+"""Excludes from Raft quorums the members that persist no log, or that started empty and have not caught up.
+
+For example, while one of five voters is catching up, a majority is still three, and all three must come from the other
+four. If every voter responds, the cluster makes progress however many are catching up. The nodes of a new cluster start
+empty, and catch up in the same way.
+"""
 
 from __future__ import annotations
 

@@ -12,6 +12,8 @@ is therefore only logged.
 
 One cancel scope surrounds all callbacks, and not each of them. A handler may enter a task group when it is elected, and
 exit it in a later callback.
+
+A leader that steps down before its first commit gets neither ``on_leader_elected`` nor ``on_leader_lost``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,24 @@
-"""Runs the forwarding core of a Raft node: waits for its calls, and passes its requests to the transport."""
+"""Runs the forwarding core of a Raft node: waits for its calls, and passes its requests to the transport.
+
+``RaftConfig.forward`` affects only its own node. Every leader serves its voters and learners, under the same
+authentication as for other messages.
+
+What ``propose`` does on a follower:
+
+- The connection breaks, or the leader fails or changes: the call continues. If this node cannot tell whether the
+  command was committed, ``OutcomeUnknown``.
+- The timeout expires: ``NotLeader`` if no leader can have the command, otherwise ``OutcomeUnknown``.
+- ``max_bytes`` or ``max_uncommitted`` is exceeded here or on the leader, or 4,096 calls wait to be sent:
+  ``ProposalDropped``.
+- This node was removed, or the leader rejects its credentials: ``NotLeader`` with the reason. A command in flight may
+  get ``OutcomeUnknown``.
+- The leader runs Orbit-RS, or 0.8.0 or earlier: ``NotLeader`` with the reason.
+- The transport is not a ``GrpcRaftTransport``, or has no address for the leader: ``NotLeader`` with the reason.
+
+A read is repeated until its timeout. It fails at once only if too many calls wait, if this node was removed or
+rejected, or if the leader or the transport cannot forward. If you override the transport's ``send``, it does not see
+forwarded requests.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,21 @@ A founder has no address in the log. It cannot simply get one, because a stored 
 programs move a founder by changing their configuration. So each change of members carries the leader's addresses of the
 founders as hints, which a node uses only if it has no address. Earlier releases drop them, and so does a program's
 own serialisation. Copies of one entry may thus differ in their hints, on which no decision of Raft depends.
+
+At a restart, what the log stores overrules the arguments:
+
+- ``cluster_nodes`` differs from the stored members: The list is ignored. The node logs a warning once it can tell that
+  no change of members explains the difference.
+- The transport has another address than ``add_node`` or ``move_node`` stored: The stored address is used. If it fails,
+  the warning names both.
+- The transport has no address for a founder: The node uses the address that the leader's ``GrpcRaftTransport`` had at
+  the last change of members. List the founders yourself if that was a wildcard, or if your own storage or transport
+  serialises memberships.
+- You call ``update_node_address`` after ``start()``: The address holds until that member is moved, or this node
+  restarts.
+
+A node never tries the given address by itself, because a replaced member with the same name may still run there. An
+``OrbitNode`` does not compare ``[peers]`` with the members.
 """
 
 from __future__ import annotations

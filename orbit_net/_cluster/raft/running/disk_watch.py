@@ -6,6 +6,9 @@ single node never sees that, and neither does a cluster whose disks have all sto
 
 The leader waits for 5 s, an election timeout, or twice the time of its previous write, whichever is longest. A pause of
 the process does not count.
+
+In a test on virtual time, it also waits for ``proposal_timeout``. A pause of all nodes, as by a debugger, causes no
+election.
 """
 
 from __future__ import annotations

@@ -63,6 +63,9 @@ class Storage(Protocol):
         """Store a snapshot of this node's state machine. Log entries before index ``first`` may then be discarded.
 
         Iterate over ``snapshot.data`` only once. If the iteration raises, propagate the exception and change nothing.
+
+        The snapshot is never older than the stored one. This method can run during a ``persist``, but not during one
+        that has a snapshot.
         """
         ...
 

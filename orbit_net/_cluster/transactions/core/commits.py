@@ -4,6 +4,10 @@ Presumed abort is right for a participant that is in doubt, because a commit is 
 have acknowledged it. It is wrong for an application, which may ask at any time. So the log keeps its newest commits and
 a *horizon*: it lists every commit whose number is at least the horizon. An unlisted transaction at or above the horizon
 has certainly not committed. Below it, the outcome is unknown.
+
+The coordinator retains its last 1,000 finished transactions, and the built-in logs keep the last 1,000 commits across a
+restart. A transaction that may be an older commit is UNKNOWN. So is one from before the restart, if the log is your
+own.
 """
 
 from __future__ import annotations

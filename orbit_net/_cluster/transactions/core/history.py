@@ -1,4 +1,8 @@
-"""A two-phase commit participant's bounded history of finished transactions, which detects delayed duplicates."""
+"""A two-phase commit participant's bounded history of finished transactions, which detects delayed duplicates.
+
+A participant's node retains the IDs of up to 10,000 commits of each coordinator. A Prepare that is older than those
+could be a duplicate, so it gets a ``retryable`` NO.
+"""
 
 from __future__ import annotations
 

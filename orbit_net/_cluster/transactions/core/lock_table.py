@@ -1,4 +1,11 @@
-"""Actor locks for two-phase commit, held from a yes vote to the decision, with queues and deadlock prevention."""
+"""Actor locks for two-phase commit, held from a yes vote to the decision, with queues and deadlock prevention.
+
+The transactions of one coordinator wait at that coordinator, in the order of their commits. Those of different
+coordinators wait at the participant.
+
+If two transactions each hold a lock that the other needs, the one with fewer attempts aborts as ``retryable``. Each
+retry raises a transaction's priority, so it eventually gets its locks.
+"""
 
 from __future__ import annotations
 

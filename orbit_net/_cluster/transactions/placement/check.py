@@ -15,6 +15,9 @@ have misplaced states, and get no error:
 The strict check before a node opens makes neither exception.
 
 The background check also records the hosts that the resolver lists, whose folders a later move of the states needs.
+
+In a directory with leases, such as etcd's, only the cached owners are checked. A new node learns of a mistyped folder
+from another host of its actor types, if the resolver lists its nodes.
 """
 
 from __future__ import annotations

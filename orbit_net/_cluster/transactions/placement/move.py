@@ -17,6 +17,8 @@ name all logs, so that a repetition cannot omit one that has the only copy of a 
 A finished move replaces each folder's list of hosts, to which a running node adds those of its resolver. A later move
 is refused without the folder of a listed host of a type that the given folders store or host. If only the new resolver
 has the host's type, it is refused if that host had states after the last move, and otherwise logs a warning.
+
+The states that a program has placed with ``node=`` are recognised only with a ``StaticNodeResolver``.
 """
 
 from __future__ import annotations

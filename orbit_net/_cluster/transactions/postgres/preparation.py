@@ -16,6 +16,11 @@
   cancelled statement it runs once more, with waits that end in time to show a conflict.
 - **Duplicates.** The result of ``apply`` cannot be read while it is prepared, but locks can: they show whether the
   result that this process has in memory is the right one.
+
+Behind a pooler and before PostgreSQL 18, deferred triggers that write to a table with deferrable constraints run twice.
+The first run is rolled back, which can leave gaps in a sequence. They also run as the login if ``track_counts`` is off.
+Without a pooler, each vote that has set a role scans ``pg_trigger``. With a synchronous standby, each decision costs a
+further write unless ``synchronous_commit`` is on and ``client_min_messages`` is ``warning`` or below.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""A coordinator that is one of several replicas: runs the rounds of :mod:`.rounds` for its core."""
+"""A coordinator that is one of several replicas: runs the rounds of :mod:`.rounds` for its core.
+
+A fence rests on a row lock and not on a clock, so a mistaken one costs only retryable aborts. Every replica lists a
+refused commit in ``refused_commits``, and any can ``forget()`` it.
+
+On another replica, ``get_transaction_state()`` may report an abort as PREPARING until all earlier transactions of its
+own replica are decided.
+
+- The tables contain the types and keys of actors and the reasons for refused commits, but no operations. Errors and
+  logs do not contain the password.
+
+Beside other replicas, a transaction with more than 16 actors prepares them one by one only in a retry.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,20 @@
     CLOSED ──consecutive failures──▶ OPEN ──isolation ends──▶ HALF_OPEN ──probes succeed──▶ CLOSED
                                       ▲                          │
                                       └───────a probe fails──────┘
+
+A half-open circuit lets one call through at first, and twice as many after each success. The other calls wait in order,
+within their timeouts. They fail with UNAVAILABLE if the server is still unreachable, or if its handlers still hang. The
+circuit closes once more than ``probes`` calls may run at a time.
+
+A call is neither a failure nor a success if its caller cancels it. The same holds if it times out while it waits for a
+free stream, or after it has waited behind another probe. A transaction message that times out while its node still
+responds is a success, because only one actor may hang.
+
+A call or ``get_connection`` that the circuit breaker rejects counts in the pool's statistics as a request and an error,
+also in ``error_rate``, but not in the latency.
+
+Calls wait for a free stream in one FIFO queue for each endpoint. If the pool cannot open a further connection, they use
+those that work. While a new call waits for a connection, the pool tries to connect every ``retry_backoff_initial``.
 """
 
 from __future__ import annotations
