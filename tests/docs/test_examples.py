@@ -97,6 +97,7 @@ def test_every_example_program_is_listed_in_the_docs():
     """A program that the page does not name is not run."""
     programs = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*.py") if "generated" not in path.parts}
     programs -= {"profiles/service.py", "profiles/client.py"}  # test_monitoring.py runs them
+    programs -= {"orbit_rs_examples.py"}  # test_orbit_rs.py
     programs -= {"wallet/wallet.py", "wallet/test_wallet.py"}
     programs -= {"orders/accounts.py", "orders/quantities.py"}  # orders/shop.py imports them
     programs -= {"counters/database.py", "counters/replica.py", "counters/manage.py"}  # test_counters_example.py

@@ -7,6 +7,7 @@ import inspect
 import logging
 import pkgutil
 import re
+import textwrap
 from contextlib import AsyncExitStack, asynccontextmanager
 from importlib import import_module
 from itertools import cycle
@@ -28,9 +29,17 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "transports" / "orbit-rs.md").read_text("utf-8")
-EXAMPLES = (DOCS / "transports" / "orbit-rs-examples.md").read_text("utf-8")
-SNIPPET = re.compile(r"^```py ([a-z-]+)\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.DOTALL | re.MULTILINE)
-SNIPPETS = {name: (code, printed) for name, code, printed in SNIPPET.findall(EXAMPLES)}
+EXAMPLES = DOCS / "examples" / "orbit_rs_examples.py"
+
+
+def snippet(function):
+    """Return the body of an example's function, and the output that its docstring shows."""
+    printed = ast.get_docstring(function).partition("Prints::\n\n")[2]
+    return ast.unparse(function.body[1:]), printed and textwrap.dedent(printed) + "\n"
+
+
+FUNCTIONS = ast.parse(EXAMPLES.read_text("utf-8")).body[1:]
+SNIPPETS = {function.name.replace("_", "-"): snippet(function) for function in FUNCTIONS}
 
 OF_THE_DOCUMENT = {
     "message-protocol": "Message Protocol",
@@ -71,7 +80,7 @@ OF_THE_DOCUMENT = {
     "unit-tests": "Testing, Unit Tests",
     "integration-tests": "Testing, Integration Tests",
 }
-"""The examples of the documentation (version 1.0) in its order: what they are called on the page, and in it."""
+"""The examples of the documentation (version 1.0) in its order: what they are called in the file, and in it."""
 
 DEFINITIONS = {
     "MessageProto": "int64 message_id=1 message source=2 message target=3 message content=4 int64 attempts=5",
@@ -100,9 +109,9 @@ MODULES = [
 """Where a name of the table may be."""
 
 
-def test_every_orbit_rs_example_is_on_the_page_in_order():
+def test_every_orbit_rs_example_is_in_the_file_in_order():
     assert list(SNIPPETS) == ["the-node", *OF_THE_DOCUMENT]
-    assert EXAMPLES.count("```py ") == len(SNIPPETS)
+    assert len(FUNCTIONS) == len(SNIPPETS)
 
 
 def definition(kind):
@@ -175,9 +184,9 @@ AWAY = "127.0.0.9"
 def compiled(name, address=""):
     """Return the code of a snippet, which may await, with the node's address in it."""
     text, _ = SNIPPETS[name]
-    text = text.replace('"0.0.0.0:50051"', '"127.0.0.1:0"')
+    text = text.replace("0.0.0.0:50051", "127.0.0.1:0")
     text = re.sub(r"http://\{node_id\.key\}:50051|http://node1:50051", f"http://{address}", text)
-    return compile(text, f"orbit-rs-examples.md, {name}", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    return compile(text, f"{EXAMPLES.name}, {name}", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
 
 
 async def run(code, variables):

@@ -358,7 +358,7 @@ anyio.run(main)
 
 @pytest.mark.slow
 def test_node_whose_storage_fails_exits_with_status_1():
-    [recipe] = [code for code in blocks("transports/running-raft.md", "py") if "def exit_on_failure" in code]
+    [recipe] = [code for code in blocks("transports/embedded-node.md", "py") if "def exit_on_failure" in code]
     command = [sys.executable, "-c", FAILING_NODE.format(recipe=recipe)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=HANG, check=False)
     assert done.returncode == 1

@@ -27,7 +27,7 @@ COMMITS = {
 """The commit of each release since 0.2.0, the oldest first."""
 ALL_COMMITS = ["18dab76", "3c412de", *COMMITS.values()]
 """Every released commit, the oldest first. Each has stored data and generated code in ``tests/releases``."""
-CHANGELOGS = [ROOT / "CHANGELOG.md", ROOT / "docs" / "reference" / "changelog-older.md"]
+CHANGELOG = ROOT / "CHANGELOG.md"
 
 
 def check_out(commit, folder, *paths):
@@ -54,7 +54,7 @@ def run_on(tree, module, given):
 
 def changelog_sections(version):
     """Return the text of a version's introduction, and its entries by heading. Each is one line, without "New: "."""
-    versions = [one for path in CHANGELOGS for one in path.read_text("utf-8").split("\n## ")]
+    versions = CHANGELOG.read_text("utf-8").split("\n## ")
     [text] = [one for one in versions if one.startswith(f"[{version}]")]
     introduction, *sections = text.split("\n### ")
     entries = {}

@@ -127,9 +127,9 @@ async def test_node_denies_a_prepare_that_another_sender_sends_in_its_name():
 
 
 async def test_function_of_the_guide_commits_only_if_all_vote_yes_and_releases_locks_when_cancelled():
-    page = (Path(__file__).parents[3] / "docs" / "transports" / "transactions.md").read_text("utf-8")
+    page = (Path(__file__).parents[3] / "docs" / "transports" / "by-hand.md").read_text("utf-8")
     namespace = {}
-    exec(re.search(r"## Sending the messages yourself.*?```py\n(.*?)```", page, re.DOTALL)[1], namespace)
+    exec(re.search(r"## Coordinate by hand.*?```py\n(.*?)```", page, re.DOTALL)[1], namespace)
     async with running("app", "b", "c", "own") as world:
         world.registry.add(LEDGER, Ledger(lambda method: anyio.sleep(5 if method == "prepare" else 0)))
 
