@@ -6,9 +6,6 @@ refused commit in ``refused_commits``, and any can ``forget()`` it.
 On another replica, ``get_transaction_state()`` may report an abort as PREPARING until all earlier transactions of its
 own replica are decided.
 
-- The tables contain the types and keys of actors and the reasons for refused commits, but no operations. Errors and
-  logs do not contain the password.
-
 Beside other replicas, a transaction with more than 16 actors prepares them one by one only in a retry.
 """
 
