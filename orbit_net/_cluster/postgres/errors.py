@@ -25,6 +25,8 @@ _PERMANENT: Final = ("28", "3D", "3F", "42")
 """SQLSTATE classes: invalid authorization, unknown database, unknown schema, and missing privileges or tables."""
 _PERMANENT_IN_POOLER: Final = ("authentication failed", "no such ", "unsupported startup parameter", "SSL required")
 """PgBouncer reports every error as SQLSTATE 08P01, so only the text identifies these."""
+_TOO_MANY_CONNECTIONS: Final = "53300"
+_LIMIT_TEXTS: Final = ("too many c", "remaining connection slots")
 _PERMANENT_TEXTS: Final = (
     "authentication failed",
     "certificate verify failed",
@@ -100,6 +102,11 @@ def cause_of(error: BaseException) -> str:
     if str(error).startswith(('missing "="', "invalid connection option", "invalid URI")):
         return "psycopg cannot parse the connection string, which starts with postgresql:// or has keyword=value pairs"
     return type(error).__name__
+
+
+def is_at_connection_limit(error: BaseException) -> bool:
+    """Return whether a server, a database or a role has no free connection. psycopg reports no code for that."""
+    return sqlstate(error) == _TOO_MANY_CONNECTIONS or any(text in cause_of(error) for text in _LIMIT_TEXTS)
 
 
 def is_permanent(error: BaseException) -> bool:

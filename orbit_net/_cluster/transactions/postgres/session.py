@@ -47,6 +47,10 @@ class Outage(DatabaseDown):
         self.is_permanent = is_permanent
 
 
+class Crowded(Outage):
+    """The database is up, but has no free connection."""
+
+
 class Connection:
     """A driver's connection in autocommit mode, so that the driver begins no transaction of its own.
 

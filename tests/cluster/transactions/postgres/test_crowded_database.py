@@ -61,6 +61,15 @@ async def test_each_reported_commit_is_applied_at_the_connection_limit(bank, lim
             assert sum((await bank.balances()).values()) == 211
 
 
+@pytest.mark.parametrize("driver", ["string", "psycopg"])
+async def test_order_without_a_free_connection_aborts_and_the_log_names_the_setting(bank, caplog, driver):
+    with limited_role(bank, 1) as (_, role):
+        async with nodes(bank.connector(driver, user=role)) as [node]:
+            with pytest.raises(TransactionAborted):
+                await node.coordinator.transact([(ANN, "change", 1)], within=0.1)
+    assert "lower connections= on all nodes" in caplog.text
+
+
 async def test_decision_waits_for_the_only_connection_that_it_can_get(bank):
     with limited_role(bank, 1) as (connect, _):
         async with nodes(connect) as [node]:
