@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import anyio
 import pytest
 
 from orbit_net.errors import (
@@ -128,13 +129,14 @@ async def test_worker_starts_while_its_log_is_down_and_its_readiness_follows_the
         async with worker(peers, database.url) as shop:
             assert not is_ready(shop)
             with pytest.raises(TransactionAborted, match="shared log of default:shop is unreachable"):
-                await change(shop, ANN)
+                await change(shop, ANN, within=0.1)
             with pytest.raises(TransactionInDoubt):  # and not that the log has no such transaction
                 await shop.transactions.coordinator.get_transaction_state(earlier.id)
 
-            server.start()
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(change, shop, ANN)  # waits for the log
+                await anyio.to_thread.run_sync(server.start)
             await shop.wait_ready()
-            await change(shop, ANN)
             assert (is_ready(shop), bank.transactions.state(ANN)) == (True, 40)
             server.kill()
             await until(lambda: not is_ready(shop))

@@ -19,6 +19,7 @@ from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError, TransactionAborted
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
     from contextlib import AbstractAsyncContextManager
     from types import TracebackType
 
@@ -53,6 +54,8 @@ class Attempts:
         self._end = 0.0
         self._random = random
         self._last: TransactionAttempt | None = None
+        self._wait_for_log: Callable[[], Awaitable[None]] | None = None
+        """Of a coordinator that has opened in an outage of its log: waits until a transaction can begin."""
 
     def __aiter__(self) -> Self:
         return self
@@ -61,6 +64,9 @@ class Attempts:
         if self._last is None:
             self._end = anyio.current_time() + self._within
             await anyio.lowlevel.checkpoint()
+            if self._wait_for_log is not None:
+                with anyio.CancelScope(deadline=self._end):
+                    await self._wait_for_log()
         elif self._last.again is None:
             raise ConfigurationError("a transaction attempt was not entered: use 'async with attempt as transaction'")
         elif not self._last.again:

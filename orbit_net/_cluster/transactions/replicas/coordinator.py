@@ -39,7 +39,9 @@ from orbit_net.errors import StorageError, TransactionAborted, TransactionInDoub
 if TYPE_CHECKING:
     from random import Random
 
+    from orbit_net._base.validation import Timeout
     from orbit_net._cluster.feature_settings import TransactionConfig
+    from orbit_net._cluster.transactions.coordinating.attempts import Attempts
     from orbit_net._cluster.transactions.core.effects import Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionState
     from orbit_net._cluster.transactions.replicas.rounds import Result, SharedLog
@@ -109,6 +111,17 @@ class CoordinatorReplica(TransactionCoordinator):
     @property
     def _has_ever_claimed(self) -> bool:
         return self._core.slot.log_id != 0
+
+    def attempts(self, *, within: Timeout = None) -> Attempts:
+        """Yield attempts at a transaction. The first waits for the first slot, as later ones do for any outage."""
+        attempts = super().attempts(within=within)
+        if self._may_open_in_outage and not self._has_ever_claimed:
+            attempts._wait_for_log = self._wait_for_first_slot  # noqa: SLF001 - not public
+        return attempts
+
+    async def _wait_for_first_slot(self) -> None:
+        while self._driver.serving and not self._has_ever_claimed:  # noqa: ASYNC110 - as often as the log is tried
+            await anyio.sleep(_RECONNECT)
 
     async def _require_first_slot(self) -> None:
         await anyio.lowlevel.checkpoint()
