@@ -19,6 +19,7 @@ from orbit_net._base.log.escape import printable
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.state_machine import check_state_machine
 from orbit_net.errors import ConfigurationError, NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConfig, RaftConsensus, RaftService
@@ -75,6 +76,7 @@ class GroupMember:
         security: ClusterSecurity | None,
         client: ClaimClient,
     ) -> None:
+        check_state_machine(state_machine)
         self._topology, self._client = topology, client
         self._voters = frozenset(map(str, topology.voters))
         self._is_lone = len(self._voters) == 1
@@ -98,6 +100,10 @@ class GroupMember:
     @property
     def _has_log(self) -> bool:
         return self._internals.started().core.log.last_index > 0
+
+    @property
+    def _is_voter(self) -> bool:
+        return str(self._topology.own) in self.raft.status().membership.voters
 
     def members(self) -> Collection[str]:
         """Return the members of the group, or none while this node's log is empty."""
@@ -173,18 +179,17 @@ class GroupMember:
 
     async def wait_caught_up(self) -> None:
         """Wait until this node has every acknowledged write, and its vote counts. Raises if Raft stops."""
-        own = str(self._topology.own)
         while True:
             with suppress(NotLeader, OutcomeUnknown, ProposalDropped):
                 await self.raft.read_index()
-                if own in self.raft.status().membership.voters and own not in self.raft.catching_up:
+                if self._is_voter and str(self._topology.own) not in self.raft.catching_up:
                     return
             await anyio.sleep(_PAUSE)
 
-    async def wait_leaderless(self) -> None:
-        """Wait until this node has long been without a leader."""
+    async def wait_cut_off(self) -> None:
+        """Wait until this node has been removed, or has long been without a leader."""
         checks = 0
-        while checks < _LEADERLESS:
+        while checks < _LEADERLESS and self._is_voter:
             await anyio.sleep(_INTERVAL)
             checks = checks + 1 if self.raft.get_leader() is None else 0
 

@@ -27,6 +27,7 @@ from orbit_net._cluster.embedded.topology import read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService, ServingStatus
+from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from orbit_net.proto.orbit.shared import InvocationRequestProto
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import Server, ServerStream
-    from orbit_net.transactions import Behaviour, PostgresParticipant, TransactionNode
+    from orbit_net.transactions import Behaviour, PostgresParticipant, TransactionId, TransactionNode
 
 _READINESS: Final = "readiness"
 _LOG_CHECK: Final = 0.25
@@ -195,6 +196,23 @@ class EmbeddedNode(Openable):
             raise ConfigurationError(f"{self._topology.own} does not run Raft: pass state_machine=")
         return self._group.raft
 
+    @checkpoint_failures
+    async def resolve_lost(self, coordinator: str) -> dict[TransactionId, bool]:
+        """End the transactions that are in doubt on this node because the node ``coordinator`` has lost its log.
+
+        Each commits if any host has committed it, and otherwise aborts. Returns whether each has committed. Call it on
+        every host, once the lost node runs again or is no longer in ``peers``.
+
+        Raises:
+            TransactionRefused: One of these nodes does not respond, or the coordinator still knows a transaction.
+        """
+        instance("coordinator", coordinator, str, optional=False)
+        self._check_open()
+        transactions = self.transactions
+        from orbit_net._cluster.embedded.resolving import resolve_lost  # noqa: PLC0415 - only if used
+
+        return await resolve_lost(self._topology, transactions, NodeId(coordinator))
+
     # --- starting --------------------------------------------------------------------------------
 
     async def open(self) -> Self:
@@ -274,7 +292,7 @@ class EmbeddedNode(Openable):
         """Wait until the node has every acknowledged Raft write and its vote counts, or it reaches ``shared_log``.
 
         Another node may then stop. The health name ``readiness`` is SERVING from then on, except after 10 s without a
-        leader, and while ``shared_log`` is unreachable. Raises if the node stops first.
+        leader or the node's removal, and while ``shared_log`` is unreachable. Raises if the node stops first.
 
         Without a majority the wait has no end, so keep it out of a web server's lifespan, which no signal interrupts.
         It does not wait for the peers that must confirm a new folder.
@@ -298,7 +316,7 @@ class EmbeddedNode(Openable):
             while True:
                 await self._become_ready()
                 if self._group is not None:
-                    await self._group.wait_leaderless()
+                    await self._group.wait_cut_off()
                 else:
                     await self._wait_for_log(is_reachable=False)
                 self.health.set(_READINESS, ServingStatus.NOT_SERVING)

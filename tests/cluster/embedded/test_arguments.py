@@ -37,6 +37,8 @@ MISTAKES = {
     "unlisted voter": ({"voters": ["a", "c"], **RAFT}, "some of the peers"),
     "voter without a machine": ({"voters": ["a"]}, "pass state_machine"),
     "machine of no voter": ({"voters": ["b"], **RAFT}, "add it to voters"),
+    "class as a machine": ({"state_machine": KeyValueStore}, "pass an instance"),
+    "function as a participant": (BANK | {"participants": {"Account": print}}, "PostgresParticipant"),
     "no folder": ({"data": None, **RAFT}, "pass data="),
     "empty path": ({"data": ""}, "the path of a folder"),
     "memory": ({"data": ":memory:"}, "the path of a folder"),
@@ -89,6 +91,8 @@ def test_short_reference_has_a_string_key():
 def test_key_value_client_needs_its_store_if_the_state_machine_is_another_kind():
     with pytest.raises(ConfigurationError, match="no KeyValueStore"):
         ReplicatedKeyValue(RaftConsensus(NodeId("a"), [NodeId("a")]))
+    with pytest.raises(ConfigurationError, match=r"such as node\.raft"):
+        ReplicatedKeyValue(EmbeddedNode("a", PEERS, data="unused", **RAFT))
 
 
 @pytest.mark.slow
@@ -97,7 +101,7 @@ def test_key_value_client_needs_its_store_if_the_state_machine_is_another_kind()
     [
         ("", set()),
         ("invoke=print", {"actors"}),
-        ("state_machine=object()", {"raft"}),
+        ("state_machine=type('Machine', (), {'apply': lambda self, index, command: 0})()", {"raft"}),
         ("participants={}", {"transactions"}),
     ],
 )

@@ -5,7 +5,8 @@ import shutil
 import anyio
 import pytest
 
-from orbit_net.errors import ConfigurationError
+from orbit_net.cli import main
+from orbit_net.errors import ConfigurationError, NotLeader
 from orbit_net.model import NodeId
 from orbit_net.raft import RaftConfig, ReplicatedKeyValue
 from support.embedded_nodes import host, is_ready, logged, member, peers_named, running
@@ -160,3 +161,28 @@ async def test_leader_keeps_its_term_while_it_stops_if_the_others_are_no_majorit
         term = leader.raft.get_current_term()
         await leader.aclose()
         assert leader.raft.get_current_term() == term
+
+
+async def test_removed_node_is_not_ready_and_its_error_says_why(tmp_path, monkeypatch):
+    monkeypatch.setattr("orbit_net._cluster.embedded.group._LEADERLESS", 10**9)
+    async with group(peers_named("a", "b", "c"), tmp_path) as nodes:
+        leader, removed, _ = sorted(nodes, key=lambda node: not node.raft.is_leader())
+        await leader.raft.remove_node(removed.raft.node_id)
+        await until(lambda: not is_ready(removed) and removed.raft.get_leader() is None)
+        with pytest.raises(NotLeader, match="has been removed"):
+            await values(removed).put("colour", "green")
+
+
+async def test_survivor_is_forced_to_be_a_new_group_and_grows_again(tmp_path):
+    peers = peers_named("a", "b", "c")
+    async with group(peers, tmp_path) as nodes:
+        await values(nodes[1]).put("colour", "green")
+    for name in "ac":
+        shutil.rmtree(tmp_path / name)
+    (tmp_path / "b.toml").write_text(f"[node]\nname = 'b'\ndata = '{tmp_path / 'b'}'\n", "utf-8")
+    command = ["members", "force-new-cluster", "--config", str(tmp_path / "b.toml")]
+    assert await anyio.to_thread.run_sync(main, command) == 0
+    async with group(peers, tmp_path, "b") as [survivor], member("a", peers, tmp_path) as new:
+        await survivor.raft.add_node(NodeId("a"), peers["a"])
+        await new.wait_ready()
+        assert await values(new).get("colour") == "green"
