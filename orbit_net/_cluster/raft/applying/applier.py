@@ -15,9 +15,6 @@ They repeat the warning at most once an hour.
 
 A plain ``apply`` may return the coroutine of a function with another name, as in ``return self.notify()``. The proposer
 gets that coroutine as ``applied.result``, and can await it.
-
-A subclass of ``KeyValueStore`` with its own ``apply`` also gets keys that are no strings, and must store or refuse them
-itself.
 """
 
 from __future__ import annotations
