@@ -3,6 +3,7 @@
 import copy
 import pickle
 from collections import UserString
+from dataclasses import dataclass
 
 import pytest
 
@@ -113,3 +114,32 @@ def test_index_is_neither_pickled_nor_shared_with_a_copy():
     assert b"_key_order" not in before
     del copy.copy(values)["a"]
     assert sorted(values) == ["a", "b"]
+
+
+@pytest.mark.parametrize("field", ["unhashable", "cycle"])
+def test_key_whose_own_hash_leaves_out_a_field_is_iterated(field):
+    @dataclass(eq=False)
+    class Key:
+        name: str
+        detail: object = None
+
+        def __hash__(self):
+            return hash(self.name)
+
+    @dataclass(frozen=True)
+    class Detail:
+        tags: object
+
+    key, values = Key("ann"), CopyOnWriteDict()
+    key.detail = key if field == "cycle" else Detail({})
+    values[key] = 1
+    assert list(values) == [key]
+
+
+def test_index_that_is_built_at_once_has_the_order_of_one_that_grows():
+    keys = ["", "é", "\ud800", *(f"key{number}" for number in range(9_000))]
+    late, early = CopyOnWriteDict(), CopyOnWriteDict()
+    assert not list(early)
+    for values in (late, early):
+        values.update(dict.fromkeys(keys))
+    assert list(late) == list(early)

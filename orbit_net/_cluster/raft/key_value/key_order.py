@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from zlib import crc32
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 K = TypeVar("K")
 
@@ -26,10 +26,17 @@ _BUCKETS: Final = 4_096
 
 def _label(key: Any) -> str:
     """Return the text that stands for a key whose hash differs between processes, or "" for any other key."""
+    try:
+        return _unchecked_label(key)
+    except (TypeError, RecursionError):  # a dataclass whose own hash leaves out an unhashable field, or a cycle
+        return ""
+
+
+def _unchecked_label(key: Any) -> str:
     if isinstance(key, str):
         return str.__str__(key) or "''"
     if isinstance(key, UserString):
-        return _label(key.data)
+        return _unchecked_label(key.data)
     if isinstance(key, int | float):
         return ""
     if isinstance(key, bytes):
@@ -51,7 +58,7 @@ def _compound_label(key: Any) -> str:
         items = [getattr(key, field.name, None) for field in hashed]
     else:
         return ""
-    labels = [_label(item) for item in items]
+    labels = [_unchecked_label(item) for item in items]
     if not any(labels):
         return ""
     for index, item in enumerate(items):
@@ -65,11 +72,12 @@ def _compound_label(key: Any) -> str:
 class KeyOrder(Generic[K]):
     """An index of keys in that order. ``is_complete`` is set once all keys of the dict have been added."""
 
-    __slots__ = ("_buckets", "is_complete")
+    __slots__ = ("_buckets", "is_complete", "removals")
 
     def __init__(self) -> None:
         self._buckets: list[dict[K, str]] = [{} for _ in range(_BUCKETS)]
         self.is_complete = False
+        self.removals = 0
 
     def _bucket(self, key: K, label: str) -> dict[K, str]:
         number = crc32(label.encode("utf-8", "surrogatepass")) if label else hash(key)
@@ -80,13 +88,25 @@ class KeyOrder(Generic[K]):
         label = _label(key)
         self._bucket(key, label)[key] = label
 
+    def add_all(self, keys: Iterable[Any]) -> None:
+        """Add many keys. A state machine waits for that, so the usual ones take no function call."""
+        buckets: list[dict[Any, str]] = self._buckets
+        for key in keys:
+            if type(key) is str and key.isascii() and key:
+                buckets[crc32(key.encode()) % _BUCKETS][key] = key
+            else:
+                self.add(key)
+
     def discard(self, key: K) -> None:
         """Remove a key. The dict may have stored an equal one with another label, such as "Ann" for "ann"."""
+        self.removals += 1
         if self._bucket(key, _label(key)).pop(key, None) is None:
             for bucket in filter(None, self._buckets):
                 bucket.pop(key, None)
 
     def __iter__(self) -> Iterator[K]:
         for bucket in filter(None, self._buckets):
-            labels = bucket.copy()  # the dict may change during the iteration
-            yield from sorted(labels, key=labels.__getitem__)
+            labels, removals = bucket.copy(), self.removals  # the dict may change during the iteration
+            for key in sorted(labels, key=labels.__getitem__):
+                if removals == self.removals or key in bucket:
+                    yield key
