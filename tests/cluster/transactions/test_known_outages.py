@@ -18,7 +18,9 @@ from orbit_net.testing import MemoryNetwork
 from orbit_net.transactions import (
     ParticipantRegistry,
     TransactionConfig,
+    TransactionId,
     TransactionNode,
+    TransactionOperation,
     TransactionService,
     TransactionVote,
     TransactionVoteConverter,
@@ -172,20 +174,55 @@ async def test_calls_for_a_database_that_is_down_share_their_probes_and_commit_w
         assert world.own.queries <= 10 * 20 + 1
 
 
-async def test_long_outage_costs_few_attempts_and_ends_the_loop_in_its_time():
+async def test_long_outage_costs_transact_few_attempts_and_ends_it_in_its_time():
     async with running() as world:
         world.network.down.add("b:1")
-        attempts, began = world.nodes["a"].coordinator.attempts(within=30), anyio.current_time()
-
-        async def run():
-            async for attempt in attempts:
-                async with attempt as transaction:
-                    await transaction.add_operation(B, "change", 1)
-
+        coordinator, began = world.nodes["a"].coordinator, anyio.current_time()
+        first = await coordinator.begin_transaction()
         with pytest.raises(TransactionAborted):
-            await run()
-        assert attempts.number < 25
+            await world.transact([(B, "change", 1)], within=30)
+        assert (await coordinator.begin_transaction()).number - first.number <= 25
         assert 30 <= anyio.current_time() - began < 30 + MAX_PAUSE + 0.2
+
+
+async def test_loop_that_turns_to_another_actor_after_some_attempts_keeps_its_pace():
+    async with running() as world:
+        world.network.down.add("b:1")
+        attempts = world.nodes["a"].coordinator.attempts(within=8)
+        async for attempt in attempts:
+            async with attempt as transaction:
+                await transaction.add_operation(B if attempts.number <= 12 else C, "change", 1)
+        assert world.nodes["c"].state(C) == 101
+
+
+async def test_probes_do_not_open_the_circuit_in_a_short_outage():
+    async with running(breaker=BreakerPolicy(isolation=30)) as world:
+        world.network.down.add("b:1")
+        world.after(2, world.network.down.clear)
+        assert await world.transact(TRANSFER, within=5) < 4
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+async def test_refusal_that_follows_from_a_stale_read_is_retried(order):
+    async with running() as world:
+        attempts = world.nodes["a"].coordinator.attempts()
+        async for attempt in attempts:
+            async with attempt as transaction:
+                price = await transaction.read(B) + 1
+                if attempts.number == 1:
+                    await world.transact([(B, "change", -50)])
+                operations = [(A, "change", -price), (B, "change", price)]
+                for index in order:
+                    await transaction.add_operation(*operations[index])
+        assert (attempts.number, world.nodes["a"].state(A)) == (2, 49)
+
+
+async def test_first_of_two_deliberate_refusals_decides_on_the_retry():
+    async with running() as world:
+        world.accounts["a"].errors.append(TransactionRefused("not yet", retryable=True))
+        world.accounts["b"].errors.append(TransactionRefused("no such parcel"))
+        await world.transact(TRANSFER)
+        assert world.nodes["b"].state(B) == 101
 
 
 async def test_probes_end_with_the_last_call_that_waits():
@@ -261,7 +298,8 @@ async def test_first_attempt_goes_out_in_a_known_outage_and_reports_a_refusal():
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
 @pytest.mark.parametrize(
-    ("other", "refuser"), [("database", "built-in"), *product(["node", "busy", "bug", "unknown"], ["built-in", "own"])]
+    ("other", "refuser"),
+    [("database", "built-in"), *product(["node", "locked", "bug", "unknown"], ["built-in", "own"])],
 )
 async def test_refusal_is_reported_at_the_first_attempt_in_any_order(other, refuser, order):
     async with running() as world:
@@ -269,8 +307,10 @@ async def test_refusal_is_reported_at_the_first_attempt_in_any_order(other, refu
         world.own.is_down = other == "database"
         if other == "node":
             world.network.down.add("b:1")
-        errors = {"busy": TransactionRefused("busy", retryable=True), "bug": ClusterError("a bug")}
-        world.accounts["b"].errors += [errors[other]] * 1_000 if other in errors else []
+        if other == "locked":
+            holder, operation = TransactionId.new(NodeId("c")), TransactionOperation("1", B, "change", 1)
+            await world.nodes["b"].participants.prepare(B, holder, [operation])
+        world.accounts["b"].errors += [ClusterError("a bug")] * 1_000 if other == "bug" else []
         failing = {"database": OWN, "unknown": AddressableReference("own", StringKey("nobody"))}.get(other, B)
         operations = [(OWN if refuser == "own" else A, "change", -500), (failing, "change", 500)]
         began = anyio.current_time()

@@ -31,7 +31,7 @@ _MAX_BACKOFF: Final = 0.5
 _QUICK_ATTEMPTS: Final = 6
 """Attempts during which the backoff grows. Only later ones wait for the end of an outage."""
 _MAX_OUTAGE_WAIT: Final = 2.0
-"""Seconds for that wait. It spares eight of nine attempts, and the loop's own code still runs regularly."""
+"""Seconds for that wait. It spares eight of nine attempts."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -54,6 +54,8 @@ class Attempts:
         self._end = 0.0
         self._random = random
         self._last: TransactionAttempt | None = None
+        self._has_fixed_operations = False
+        """Whether each attempt needs the same actors. A program's own loop may turn to others after some attempts."""
         self._wait_for_log: Callable[[], Awaitable[None]] | None = None
         """Of a coordinator that has opened in an outage of its log: waits until a transaction can begin."""
 
@@ -82,7 +84,7 @@ class Attempts:
         """If an outage has aborted the last attempt, wait for its end. Another attempt could not commit any sooner."""
         transaction = last._transaction  # noqa: SLF001 - of this module
         wait = None if transaction is None else transaction._wait_for_recovery  # noqa: SLF001 - same package
-        if wait is not None and self.number > _QUICK_ATTEMPTS:
+        if wait is not None and self._has_fixed_operations and self.number > _QUICK_ATTEMPTS:
             with anyio.CancelScope(deadline=min(self._end, anyio.current_time() + _MAX_OUTAGE_WAIT)):
                 await wait()
 

@@ -58,7 +58,7 @@ class DispatchedCore(CoordinatorCore):
         """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
         effects: CoordinatorEffects = Effects()
         result = self.dispatcher.partial_result(transaction.id)
-        for target, delivery in by_precedence(result):
+        for target, delivery in by_precedence(result, transaction.operations.values()):
             if isinstance(delivery.reply, Vote):
                 with suppress(TransactionRefused):  # it is logged when the broadcast ends
                     effects = self.vote(delivery.reply, now)

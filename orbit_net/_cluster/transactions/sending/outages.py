@@ -7,7 +7,7 @@ to the node's coordinator, or to an actor of the database. It takes no lock, and
 - Only a probe that has started after an attempt can abort it. So no attempt is skipped that could have committed.
 - One task probes for all attempts that wait, so an outage costs the same however many calls it delays.
 - A call that has been skipped may wait for the end of the outage, instead of trying again and again.
-- A probe goes through the pool, where an open circuit breaker rejects it at no cost.
+- An open circuit breaker answers the probe of a node at no cost. But no probe counts towards opening it.
 - If a probe is inconclusive or slow, the Prepare is sent.
 """
 
@@ -23,7 +23,6 @@ import anyio
 from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import QueryStatus
-from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import OrbitError, OrbitTimeout, RpcError, TransactionRefused
 from orbit_net.status import Status
 
@@ -92,8 +91,7 @@ def is_unreachable(error: OrbitError) -> bool:
 class Outages:
     """The outages that one sender knows of. Their probes run in ``tasks``.
 
-    ``query`` sends a probe once, and returns its error. ``has_stream`` returns whether a node has an open stream for
-    batched messages, which works whatever the circuit breaker says.
+    ``query`` probes an actor's database, and ``query_node`` a node within a timeout. Each returns its error.
     """
 
     def __init__(
@@ -101,12 +99,12 @@ class Outages:
         lookup: TimedLookup,
         tasks: TaskOwner,
         query: Callable[[NodeId, AddressableReference, QueryStatus], Awaitable[OrbitError | None]],
-        has_stream: Callable[[NodeId], bool],
+        query_node: Callable[[NodeId, QueryStatus, float], Awaitable[OrbitError | None]],
     ) -> None:
         self._lookup = lookup
         self._tasks = tasks
         self._query = query
-        self._has_stream = has_stream
+        self._query_node = query_node
         self._known: BoundedDict[_Place, _Outage] = BoundedDict(_MAX_OUTAGES)
 
     def record(self, node: NodeId | None, actor_type: str | None = None) -> None:
@@ -209,8 +207,7 @@ class Outages:
             if place.actor_type is not None:
                 error = await self._query(place.node, actor, query)
                 return error if isinstance(error, TransactionRefused) and error.retryable else None
-            if not self._has_stream(place.node):
-                error = await self._query(place.node, coordinator_of(place.node), query)
+            error = await self._query_node(place.node, query, _TIMEOUT)
         return error if error is not None and is_unreachable(error) else None
 
     def __repr__(self) -> str:
