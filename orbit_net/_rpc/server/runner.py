@@ -46,7 +46,8 @@ class HandlerRunner:
     """The task, the cancel scopes and the cancellation of one call's handler.
 
     The caller enters ``outer`` and then ``scope``, awaits :meth:`wait` if the pacer is not open and then :meth:`start`,
-    and calls :meth:`end`. The call is an argument, because a reference to it would be a cycle.
+    and calls :meth:`end`. On trio the two may be one scope. The call is an argument, because a reference to it would be
+    a cycle.
 
     Attributes:
         task: The asyncio or trio task, while the handler runs.

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from contextvars import ContextVar
+from math import inf
 from types import MethodType, SimpleNamespace
 
 import anyio
@@ -16,7 +17,7 @@ from orbit_net.server import current_call
 from orbit_net.status import Status
 from support.echo import Echo
 from support.memory import in_memory
-from support.settle import assert_no_leaks, until
+from support.settle import assert_no_leaks, turns, until
 
 pytestmark = pytest.mark.anyio
 asyncio_only = pytest.mark.parametrize("anyio_backend", ["asyncio"])
@@ -59,6 +60,37 @@ async def test_cancelling_a_scope_closes_only_its_call(handlers):
     first.scope.cancel()
     await until(lambda: first.closed)
     assert (first.closed, second.closed, handlers.busy) == (1, 0, 1)
+
+
+@pytest.mark.parametrize("anyio_backend", ["trio"])
+@pytest.mark.parametrize("has_one_scope", [True, False])
+@pytest.mark.parametrize("cause", ["call is cancelled", "server closes"])
+async def test_handler_is_cancelled_alike_with_one_scope_and_with_two(has_one_scope, cause, caplog):
+    steps = []
+
+    async def work():
+        steps.append((job.scope is job.outer, tasks.caller().is_direct, anyio.get_current_task().name))
+        try:
+            await anyio.sleep_forever()
+        finally:
+            with anyio.CancelScope(shield=True):
+                await turns(5)
+            steps.append(anyio.current_effective_deadline())
+
+    job, deadlines = Job(work), []
+    job.end = lambda call: deadlines.append(anyio.current_effective_deadline())
+    async with TaskOwner("a server") as tasks:
+        handlers = HandlerPool(tasks)
+        assert handlers._has_one_scope
+        handlers._has_one_scope = has_one_scope
+        handlers.submit(job)
+        await until(lambda: steps)
+        if cause == "call is cancelled":
+            job.scope.cancel()
+            await until(lambda: deadlines)
+            assert deadlines == [inf]  # the call's callbacks run outside the cancelled scope
+    assert steps == [(has_one_scope, True, "orbit_net.handler"), -inf]
+    assert (len(deadlines), handlers.busy, caplog.records) == (1, 0, [])
 
 
 async def test_call_that_is_reset_before_it_starts_is_closed_and_never_run(handlers):
