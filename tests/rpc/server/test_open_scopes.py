@@ -69,6 +69,12 @@ async def main():
                     await stub.get_connection_info(shared.ConnectionInfoRequestProto(), timeout=30)
                     [reply] = [reply.content async for reply in stub.open_stream([message], timeout=30)]
                     print(reply.invocation_response.value)
+                async with stub.open_stream(timeout=30) as stream:
+                    for number in range(1, 41):
+                        message.message_id = number
+                        await stream.send_message(message)
+                        assert (await stream.recv_message()).content.invocation_response.value == "1"
+                    await stream.cancel()
 
 anyio.run(main, backend=loop)
 print(*seen)

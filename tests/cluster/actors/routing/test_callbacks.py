@@ -7,13 +7,14 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net._base.aio.short_tasks import SHARE_AFTER
 from orbit_net.actors import OrbitConnectionService, current_message
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, AddressableReferenceConverter, NodeId, StringKey
 from orbit_net.proto.orbit.shared import InvocationRequestProto, MessageContentProto, MessageProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
-from orbit_net.server import Server, ServerSettings
+from orbit_net.server import Server, ServerSettings, broadcast, current_call
 from orbit_net.testing import ChannelFor
 from support.settle import assert_no_leaks, turns, until
 
@@ -117,6 +118,43 @@ async def test_results_arrive_under_each_rule(cancellation):
         assert sorted([reply.content.invocation_response.value async for reply in stream]) == ["1", "2"]
 
 
+@pytest.mark.parametrize("earlier", [0, 2 * SHARE_AFTER])
+@pytest.mark.parametrize("cause", ["client leaves", "server closes", "server drains"])
+async def test_callback_ends_alike_early_and_late_in_a_stream(earlier, cause, caplog):
+    steps, finish, last = [], anyio.Event(), earlier + 2
+
+    async def invoke(request):
+        if current_message().message_id == last:
+            steps.append(current_call().method.rpartition("/")[2])
+            try:
+                await finish.wait()
+                steps.append("finished")
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await turns(5)
+                steps.append(current_message().message_id)
+        return "1"
+
+    async with opened(invoke) as (server, stream):
+        for number in range(2, last + 1):
+            await stream.recv_message()
+            await stream.send_message(invocation(number))
+        await until(lambda: steps)
+        if cause == "server drains":
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(server.drain)
+                await turns(20)
+                finish.set()
+                assert [reply.message_id async for reply in stream] == [last]
+        else:
+            if cause == "server closes":
+                server.close()
+                await until(lambda: last in steps)
+            await stream.cancel()
+    assert steps == (["OpenStream", "finished", last] if cause == "server drains" else ["OpenStream", last])
+    assert not caplog.records
+
+
 def test_unknown_rule_is_rejected():
     with pytest.raises(ConfigurationError, match="cancellation is 'twice'"):
         OrbitConnectionService(NodeId("a"), Transfer(), cancellation="twice")
@@ -159,3 +197,21 @@ async def test_lobby_of_the_manual_learns_that_a_client_has_come_and_gone():
             await until(lambda: members)
             await stream.cancel()
         await until(lambda: not members)
+
+
+async def test_client_joins_the_lobby_of_the_manual_while_messages_are_broadcast(caplog):
+    members, push = set(), invocation(1000)
+    lobby = from_the_manual("Lobby", OrbitConnectionService=OrbitConnectionService, members=members)
+
+    async def push_in_every_iteration():
+        while True:
+            broadcast(push, members)
+            await turns(1)
+
+    async with ChannelFor([lobby(NodeId("a"), lambda request: "1")]) as channel, anyio.create_task_group() as tasks:
+        tasks.start_soon(push_in_every_iteration)
+        for _ in range(10):
+            replies = ConnectionServiceStub(channel).open_stream([invocation(1)])
+            assert 1 in [reply.message_id async for reply in replies]
+        tasks.cancel_scope.cancel()
+    assert not caplog.records
