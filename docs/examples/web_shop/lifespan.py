@@ -21,7 +21,7 @@ async def running(node: EmbeddedNode) -> AsyncGenerator[EmbeddedNode]:
 
 
 async def exit_on_failure(node: EmbeddedNode) -> None:
-    """Exit with status 1. A supervisor takes an exit after SIGTERM for a requested stop."""
+    """Exit with status 1. A supervisor might take a SIGTERM for a requested stop, and not restart it."""
     try:
         await node.wait_stopped()
     except OrbitError:  # the node has logged it

@@ -47,6 +47,28 @@ async def test_transact_retries_a_generator_of_operations_and_commits_them_once(
         assert (dict(states), balances(world)) == ({LEDGER: "[1]"}, (70, 130))
 
 
+class Silent(Ledger):
+    async def prepare(self, transaction_id, operations, timeout):
+        await anyio.sleep_forever()
+
+
+@pytest.mark.parametrize(("options", "seconds"), [({}, 30), ({"vote_timeout": 5}, 5)])
+async def test_silent_participant_aborts_the_transaction_at_the_vote_timeout(options, seconds):
+    async with bank() as (world, coordinator):
+        world.registry.add(LEDGER, Silent())
+        began = anyio.current_time()
+        with pytest.raises(TransactionAborted):
+            await coordinator.transact([*TRANSFER, (LEDGER, "add", 1)], within=1, **options)
+        assert seconds <= anyio.current_time() - began < seconds + 1
+        assert balances(world) == (100, 100)
+
+
+async def test_invalid_vote_timeout_is_named():
+    async with bank() as (_, coordinator):
+        with pytest.raises(ConfigurationError, match="vote_timeout"):
+            await coordinator.transact(TRANSFER, vote_timeout=-1)
+
+
 async def test_transact_takes_lists_pairs_and_operations_in_order():
     async with bank() as (_, coordinator):
         given = [[LEDGER, "add", 1], (LEDGER, "ping"), TransactionOperation("own-id", LEDGER, "add", 3)]

@@ -112,9 +112,9 @@ class CoordinatorReplica(TransactionCoordinator):
     def _has_ever_claimed(self) -> bool:
         return self._core.slot.log_id != 0
 
-    def attempts(self, *, within: Timeout = None) -> Attempts:
+    def attempts(self, *, within: Timeout = None, vote_timeout: Timeout = None) -> Attempts:
         """Yield attempts at a transaction. The first waits for the first slot, as later ones do for any outage."""
-        attempts = super().attempts(within=within)
+        attempts = super().attempts(within=within, vote_timeout=vote_timeout)
         if self._may_open_in_outage and not self._has_ever_claimed:
             attempts._wait_for_log = self._wait_for_first_slot  # noqa: SLF001 - not public
         return attempts

@@ -82,14 +82,14 @@ def test_each_purchase_is_in_both_databases_after_killed_workers_and_a_stopped_b
             make_progress()
             bank.send_signal(signal.SIGSTOP)
             try:
-                wait_until(lambda: 504 in statuses)
+                failures = statuses.count(503)
+                wait_until(lambda: statuses.count(503) > failures)
             finally:
                 bank.kill()
             site.start("bank.py")
             make_progress()
-        assert set(statuses) <= {200, 503, 504, None}
-        unknown = statuses.count(504) + statuses.count(None)
-        assert statuses.count(200) <= site.purchases() <= statuses.count(200) + unknown
+        assert set(statuses) <= {200, 503, None}
+        assert statuses.count(200) <= site.purchases() <= statuses.count(200) + statuses.count(None)
 
 
 @pytest.mark.release
