@@ -116,7 +116,7 @@ def test_index_is_neither_pickled_nor_shared_with_a_copy():
     assert sorted(values) == ["a", "b"]
 
 
-@pytest.mark.parametrize("field", ["unhashable", "cycle"])
+@pytest.mark.parametrize("field", ["unhashable", "cycle", "view"])
 def test_key_whose_own_hash_leaves_out_a_field_is_iterated(field):
     @dataclass(eq=False)
     class Key:
@@ -131,7 +131,7 @@ def test_key_whose_own_hash_leaves_out_a_field_is_iterated(field):
         tags: object
 
     key, values = Key("ann"), CopyOnWriteDict()
-    key.detail = key if field == "cycle" else Detail({})
+    key.detail = {"unhashable": Detail({}), "cycle": key, "view": memoryview(bytearray(1))}[field]
     values[key] = 1
     assert list(values) == [key]
 

@@ -28,7 +28,7 @@ def _label(key: Any) -> str:
     """Return the text that stands for a key whose hash differs between processes, or "" for any other key."""
     try:
         return _unchecked_label(key)
-    except (TypeError, RecursionError):  # a dataclass whose own hash leaves out an unhashable field, or a cycle
+    except Exception:  # noqa: BLE001 - any hashable key must work, also one with a cycle or an unhashable field
         return ""
 
 
