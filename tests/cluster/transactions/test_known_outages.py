@@ -1,4 +1,4 @@
-"""A node or a database that is down costs the healthy participants one vote for each call."""
+"""A node or a database that is down costs the healthy participants at most two votes for each call."""
 
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import product
@@ -10,6 +10,7 @@ from orbit_net._cluster.transactions.core.refusals import DatabaseDown, is_outag
 from orbit_net.client import BreakerPolicy, BreakerState, ConnectionPool
 from orbit_net.errors import ClusterError, OrbitError, TransactionAborted, TransactionRefused
 from orbit_net.model import AddressableReference, NodeId, StringKey
+from orbit_net.observe import ConnectionOpened, observe
 from orbit_net.proto.orbit.transactions import HealthCheckRequest, TransactionVoteProto
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.server import Server
@@ -143,13 +144,13 @@ async def running(*, batches=True, **pool_options):
 
 @pytest.mark.parametrize("batches", [False, True])
 @pytest.mark.parametrize("breaker", [None, BreakerPolicy(isolation=1.0), BreakerPolicy()], ids=["none", "1s", "5s"])
-async def test_call_for_a_node_that_is_down_makes_a_healthy_participant_vote_once(breaker, batches):
+async def test_healthy_participant_votes_only_in_the_first_and_last_attempt_of_an_outage(breaker, batches):
     async with running(breaker=breaker, batches=batches) as world:
         world.network.down.add("b:1")
         with pytest.raises(TransactionAborted, match="failed to reach b") as raised:
             await world.transact(TRANSFER)
         assert (raised.value.retryable, raised.value.refusal) == (True, None)
-        assert world.accounts["a"].votes == world.nodes["a"].coordinator.under_way == 1
+        assert world.accounts["a"].votes == world.nodes["a"].coordinator.under_way == 2
 
 
 @pytest.mark.parametrize("seconds", [0.3, 4, 25])
@@ -223,6 +224,45 @@ async def test_first_of_two_deliberate_refusals_decides_on_the_retry():
         world.accounts["b"].errors.append(TransactionRefused("no such parcel"))
         await world.transact(TRANSFER)
         assert world.nodes["b"].state(B) == 101
+
+
+async def test_retryable_refusal_does_not_hide_an_earlier_final_failure():
+    async with running() as world:
+        world.accounts["a"].errors.append(ValueError("bad input"))
+        world.accounts["b"].errors.append(TransactionRefused("not yet", retryable=True))
+        with pytest.raises(TransactionAborted) as raised:
+            await world.transact(TRANSFER)
+        assert (raised.value.refusal, raised.value.retryable) == (None, False)
+
+
+async def test_refusal_is_reported_before_a_later_read_whose_node_has_stopped():
+    async with running(batches=False) as world:
+        with pytest.raises(TransactionAborted) as raised:
+            async with world.nodes["a"].coordinator.transaction() as transaction:
+                await transaction.add_operation(A, "change", -500)
+                await transaction.read(B)
+                world.resolver.addresses["b"] = "gone:1"
+        assert raised.value.refusal == "not enough money"
+
+
+@pytest.mark.parametrize("retryable", [False, True])
+async def test_last_attempt_in_an_outage_reports_the_refusal_of_a_healthy_participant(retryable):
+    async with running() as world:
+        world.network.down.add("b:1")
+        world.after(1, lambda: world.accounts["a"].errors.append(TransactionRefused("sold out", retryable=retryable)))
+        with pytest.raises(TransactionAborted) as raised:
+            await world.transact(TRANSFER, within=5)
+        assert (raised.value.refusal, raised.value.retryable) == ("sold out", retryable)
+
+
+async def test_probes_need_no_connection_of_their_own():
+    async with running(breaker=None) as world:
+        opened = []
+        world.network.down.add("b:1")
+        world.after(2, world.network.down.clear)
+        with observe(opened.append, ConnectionOpened):
+            await world.transact([(B, "change", 1)])
+        assert [event.target for event in opened].count("b:1") == 1
 
 
 async def test_probes_end_with_the_last_call_that_waits():

@@ -128,6 +128,8 @@ class TransactionAttempt:
     async def __aenter__(self) -> OpenTransaction:
         self.again = False
         self._transaction = await self._block.__aenter__()
+        assert self._owner is not None
+        self._transaction._retried_until = self._owner._end  # noqa: SLF001 - same package
         return self._transaction
 
     async def __aexit__(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import uuid4
 
@@ -58,6 +59,8 @@ class OpenTransaction:
         self._failed_read: OrbitError | None = None
         self._on_state_read: Callable[[], object] | None = None
         self._wait_for_recovery: Callable[[], Awaitable[None]] | None = None
+        self._retried_until = inf
+        """From this time on, an abort is the caller's result, so an outage must not hide another actor's refusal."""
         """For ``attempts()``: waits for the node or the database whose outage has aborted the transaction."""
 
     @property

@@ -4,11 +4,12 @@ A transaction that needs one of them cannot commit. Each attempt would still mak
 and sync, and would leave an Abort to be resent. So a repeated attempt first waits for a probe, which is a status query:
 to the node's coordinator, or to an actor of the database. It takes no lock, and leaves nothing to undo.
 
-- Only a probe that has started after an attempt can abort it. So no attempt is skipped that could have committed.
+- Only a probe that fails after an attempt's start can abort it. So no attempt is skipped that could have committed.
 - One task probes for all attempts that wait, so an outage costs the same however many calls it delays.
 - A call that has been skipped may wait for the end of the outage, instead of trying again and again.
-- An open circuit breaker answers the probe of a node at no cost. But no probe counts towards opening it.
-- If a probe is inconclusive or slow, the Prepare is sent.
+- A probe goes through the pool and is retried, as the Prepare would be. So it needs no other connection, and opens the
+  circuit breaker no sooner. An open breaker rejects it at no cost.
+- If a probe is inconclusive or slow, the Prepare is sent. So is that of a call's last attempt, whose error is reported.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import anyio
 from orbit_net._base.aio.tasks import Signal, start_shared
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.transactions.core.messages import QueryStatus
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import OrbitError, OrbitTimeout, RpcError, TransactionRefused
 from orbit_net.status import Status
 
@@ -64,7 +66,7 @@ class _Outage:
     """The outage of one place.
 
     Attributes:
-        error: The result of the last probe, which started at ``probed_at``.
+        error: The result of the last probe, which ended at ``probed_at``.
         probed: Set after each probe.
         ended: Set by the first probe that does not confirm the outage.
         waiting: The number of callers that need probes.
@@ -91,7 +93,8 @@ def is_unreachable(error: OrbitError) -> bool:
 class Outages:
     """The outages that one sender knows of. Their probes run in ``tasks``.
 
-    ``query`` probes an actor's database, and ``query_node`` a node within a timeout. Each returns its error.
+    ``query`` sends a probe, and returns its error. ``has_stream`` returns whether a node has an open stream for
+    batched messages, which works whatever the circuit breaker says.
     """
 
     def __init__(
@@ -99,12 +102,12 @@ class Outages:
         lookup: TimedLookup,
         tasks: TaskOwner,
         query: Callable[[NodeId, AddressableReference, QueryStatus], Awaitable[OrbitError | None]],
-        query_node: Callable[[NodeId, QueryStatus, float], Awaitable[OrbitError | None]],
+        has_stream: Callable[[NodeId], bool],
     ) -> None:
         self._lookup = lookup
         self._tasks = tasks
         self._query = query
-        self._query_node = query_node
+        self._has_stream = has_stream
         self._known: BoundedDict[_Place, _Outage] = BoundedDict(_MAX_OUTAGES)
 
     def record(self, node: NodeId | None, actor_type: str | None = None) -> None:
@@ -138,7 +141,7 @@ class Outages:
     async def _check(
         self, identity: TransactionId, actor: AddressableReference, owner: NodeId | OrbitError, since: float
     ) -> Obstacle | None:
-        """Return what a probe reports for an actor's node or database, if it has started after ``since``."""
+        """Return what a probe reports for an actor's node or database, if it has ended after ``since``."""
         if isinstance(owner, OrbitError):
             if not is_unreachable(owner):
                 return None
@@ -189,7 +192,7 @@ class Outages:
             while outage.waiting and not outage.ended.is_set():
                 began = anyio.current_time()
                 outage.error = await self._probe(outage.place, actor, query)
-                outage.probed_at, outage.seen_at = began, anyio.current_time()
+                outage.probed_at = outage.seen_at = anyio.current_time()
                 if outage.error is None:
                     outage.ended.set()
                     if self._known.get(outage.place) is outage:
@@ -207,7 +210,8 @@ class Outages:
             if place.actor_type is not None:
                 error = await self._query(place.node, actor, query)
                 return error if isinstance(error, TransactionRefused) and error.retryable else None
-            error = await self._query_node(place.node, query, _TIMEOUT)
+            if not self._has_stream(place.node):
+                error = await self._query(place.node, coordinator_of(place.node), query)
         return error if error is not None and is_unreachable(error) else None
 
     def __repr__(self) -> str:
