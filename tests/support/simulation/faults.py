@@ -7,6 +7,9 @@ from support.simulation.network import Conditions
 
 __all__ = ["Faults"]
 
+_LAST_RESTART = 2.0
+"""Maximum seconds for a restart once the faults have ended. A longer one could outlast the check of convergence."""
+
 
 class Faults:
     """Injects a fault every ``every`` seconds on average, until :meth:`end`.
@@ -84,7 +87,8 @@ class Faults:
         if host.up:
             self.world.say(f"{how} of {host.name}")
             getattr(host, how)()
-            self.world.after(self._random.expovariate(1 / self._every), self.revive, host)
+            delay = self._random.expovariate(1 / self._every)
+            self.world.after(min(delay, _LAST_RESTART) if self._over else delay, self.revive, host)
 
     def pause(self, host=None):
         """Pause a process for a random time."""
