@@ -398,7 +398,7 @@ async def test_send_timeout_is_propagated_as_the_call_deadline():
         with pytest.raises(OrbitTimeout) as raised:
             await sender.send_message(actor("a"), Commit(ID), timeout=2)
         assert raised.value.status is Status.DEADLINE_EXCEEDED
-        assert seen == [pytest.approx(2, abs=0.01)]
+        assert seen == [pytest.approx(2, abs=0.5)]  # a Deadline counts real time, so a stall shortens it
 
 
 @pytest.mark.usefixtures("virtual_time")
