@@ -57,11 +57,12 @@ class Procedures(RaftFaults):
                 member.witness.lost = False
                 self._cluster.faults.revive(member.host)
 
-    def _add(self, member, *, learner=False):
+    def _add(self, *members, learner=False):
         async def add(leader):
-            await leader.consensus.add_node(member.id, member.host.name, learner=learner, timeout=_PATIENCE)
+            for member in members:  # one by one: a leader refuses a change while another is in progress
+                await leader.consensus.add_node(member.id, member.host.name, learner=learner, timeout=_PATIENCE)
 
-        self._ask(f"added {member.host.name}", add)
+        self._ask(f"added {' '.join(member.host.name for member in members)}", add)
 
     def grow(self):
         """Add an empty node, or promote a learner."""
@@ -87,8 +88,7 @@ class Procedures(RaftFaults):
 
         def add_again():
             self._empty_removed(leader)
-            for member in others:
-                self._add(member, learner=True)
+            self._add(*others, learner=True)
             self._disturb_copy(others)
 
         async def remove(leader):
