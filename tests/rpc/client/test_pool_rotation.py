@@ -89,6 +89,16 @@ async def test_error_for_a_connection_that_closes_at_once_names_the_limit_of_the
                 await EchoStub(second).unary(b"x")
 
 
+@pytest.mark.slow
+async def test_error_for_a_server_without_tls_does_not_blame_its_limit(site):
+    async with Server([Echo()], codec=RawCodec()) as server:
+        [address] = await server.listen("127.0.0.1:0")
+        async with Channel(address, codec=RawCodec(), tls=site.with_certificate()) as channel:
+            with pytest.raises(RpcError, match="in plain text") as raised:
+                await EchoStub(channel).unary(b"x")
+    assert "limit" not in str(raised.value)
+
+
 @pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("end", ["evicted", "closed"])
 async def test_dropped_breaker_clears_its_gauge_and_reports_no_recovery(end):

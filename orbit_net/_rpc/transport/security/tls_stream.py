@@ -254,9 +254,8 @@ class TlsStream(ByteStream):
             hint = self._limit_hint if isinstance(error, ssl.SSLEOFError) else ""
             raise ConnectError(self._explain(error) + hint) from error
         except LOST as error:
-            raise ConnectError(
-                f"the TLS handshake was interrupted: {describe_loss(error)}{self._limit_hint}"
-            ) from error
+            hint = "" if isinstance(error, ConnectError) else self._limit_hint  # that error has found its cause
+            raise ConnectError(f"the TLS handshake was interrupted: {describe_loss(error)}{hint}") from error
         if (objection := self._objection()) is not None:
             await self._reject(self._close_alert())
             raise ConnectError(objection)
