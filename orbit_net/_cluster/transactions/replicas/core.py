@@ -5,7 +5,6 @@ all yes is first RECORDING: nothing but the log's response can then commit or ab
 
 The queues of the core order only this replica's transactions, and no database sees a deadlock that includes another.
 So beside other replicas, a transaction prepares its actors one by one, in the order of their names.
-A first attempt goes on past an actor that is down, and aborts only after the last one, which may refuse for good.
 """
 
 from __future__ import annotations
@@ -15,16 +14,12 @@ from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-import anyio
-
 from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
 from orbit_net._cluster.transactions.core.commits import first_number
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.records import Failed, Finished
-from orbit_net._cluster.transactions.core.refusals import is_outage
 from orbit_net._cluster.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net._cluster.transactions.replicas.rounds import SILENCE, Slot
-from orbit_net._cluster.transactions.sending.outages import is_unreachable
 from orbit_net._cluster.transactions.transaction_id import as_text, name_of
 
 if TYPE_CHECKING:
@@ -33,11 +28,8 @@ if TYPE_CHECKING:
     from orbit_net._cluster.feature_settings import TransactionConfig
     from orbit_net._cluster.transactions.core.coordinator import CoordinatorEffects
     from orbit_net._cluster.transactions.core.effects import Outgoing
-    from orbit_net._cluster.transactions.core.messages import Vote
     from orbit_net._cluster.transactions.core.records import Decided
     from orbit_net._cluster.transactions.transaction_id import TransactionId
-    from orbit_net._cluster.transactions.transport import BroadcastResult
-    from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, NodeId
 
 _MAX_ORDERED: Final = 16
@@ -64,8 +56,6 @@ class ReplicaCore(DispatchedCore):
         self.ends: dict[TransactionId, Finished | Failed] = {}
         self._unasked: dict[TransactionId, list[AddressableReference]] = {}
         """The actors that have yet to get their Prepare, the next one last."""
-        self._outages: dict[TransactionId, str] = {}
-        """Why a transaction that is still preparing will abort."""
 
     def move_to(self, slot: Slot) -> None:
         """Begin all further transactions in a new slot."""
@@ -98,34 +88,6 @@ class ReplicaCore(DispatchedCore):
         name = self._unasked[transaction.id].pop()
         return self._tell(transaction, {name: transaction.participants[name]}, now)
 
-    def vote(self, vote: Vote, now: float, *, sender: NodeId | None = None) -> CoordinatorEffects:
-        """Process a vote. After that of a database which is down, a first attempt asks its other actors."""
-        name = as_text(vote.participant)
-        if is_outage(vote.vote) and (transaction := self._may_go_on(vote.transaction_id, name)):
-            transaction.vetoes.add(name)
-            return self._go_on(transaction, f"{name} voted {vote.vote}", now)
-        return super().vote(vote, now, sender=sender)
-
-    def not_prepared(
-        self, identity: TransactionId, actor: AddressableReference, error: OrbitError, result: BroadcastResult
-    ) -> CoordinatorEffects:
-        """Abort a transaction whose Prepare has failed. If the node is down, a first attempt asks its other actors."""
-        if is_unreachable(error) and (transaction := self._may_go_on(identity, as_text(actor))):
-            reason, _ = self.dispatcher.explain(identity, actor, error, result)
-            return self._go_on(transaction, reason, anyio.current_time())
-        return super().not_prepared(identity, actor, error, result)
-
-    def _may_go_on(self, identity: TransactionId, name: AddressableReference) -> Transaction | None:
-        """Return a first attempt that waits for this actor, and has others left to ask."""
-        transaction = self.transactions.get(identity)
-        if transaction is None or transaction.id.previous_attempts or not self._unasked.get(identity):
-            return None
-        return transaction if name in transaction.waiting else None
-
-    def _go_on(self, transaction: Transaction, reason: str, now: float) -> CoordinatorEffects:
-        self._outages.setdefault(transaction.id, reason)
-        return Effects(now=(self._ask_next(transaction, now),))
-
     def reject_participant(
         self, identity: TransactionId, actor: AddressableReference, now: float
     ) -> CoordinatorEffects:
@@ -137,7 +99,6 @@ class ReplicaCore(DispatchedCore):
         return self._veto(identity, actor, reason, now, retryable=False)
 
     def _abort(self, transaction: Transaction, event: Event, reason: str, now: float) -> CoordinatorEffects:
-        self._outages.pop(transaction.id, None)
         if transaction.phase is Phase.PREPARING:
             transaction.vetoes.update(self._unasked.pop(transaction.id, ()))  # they need no Abort
         if event is Event.LATE and now - self.heard_at >= SILENCE:  # the votes may have come in time
@@ -150,9 +111,6 @@ class ReplicaCore(DispatchedCore):
     def _decide(self, transaction: Transaction, now: float) -> CoordinatorEffects:
         if self._unasked.get(transaction.id):
             return Effects(now=(self._ask_next(transaction, now),))
-        if transaction.id in self._outages:
-            transaction.retryable = True
-            return self._abort(transaction, Event.VETOED, self._outages[transaction.id], now)
         self._unasked.pop(transaction.id, None)
         transaction.enter(Event.PROPOSED, now)
         transaction.resend = inf

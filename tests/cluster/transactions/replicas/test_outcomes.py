@@ -261,26 +261,3 @@ async def test_replicas_are_not_taken_for_two_coordinators_with_one_id(url, capl
         for node in (shop.one, shop.other) * 2:
             detector.observe(await node.coordinator.begin_transaction())
     assert "alternate" not in caplog.text
-
-
-@pytest.mark.parametrize("down", ["node", "database"])
-async def test_replica_asks_its_other_actors_once_behind_one_that_is_down(url, server, free_tcp_port, down):
-    hosts = PostgresParticipant(server.url("postgres", port=free_tcp_port), add)
-    async with two_replicas(url, hosts if down == "database" else None) as shop:
-        await eventually(lambda: shop.one.coordinator._core.has_peers)
-        first, votes = STOCK if down == "database" else actor("absent", "lamp"), []
-        shop.world.account._on_apply = lambda: votes.append(None)
-        with pytest.raises(TransactionAborted) as raised:
-            await shop.one.coordinator.transact([(first, "change", 1), (SAVINGS, "change", -500)], within=HANG)
-        assert raised.value.refusal == "not enough money"
-
-        votes.clear()
-        attempts = shop.one.coordinator.attempts(within=HANG)
-        async for attempt in attempts:
-            async with attempt as transaction:
-                await transaction.add_operation(first, "change", 1)
-                await transaction.add_operation(SAVINGS, "change", -1)
-            assert attempt.again
-            if attempts.number == 3:
-                break
-        assert (len(votes), await shop.balances()) == (1, (100, 100))
