@@ -161,8 +161,8 @@ class MessageRouter:
         self._replies = replies
         self._transport = transport
         self._addresses: dict[str, str] = {}
-        self._learned: set[str] = set()
-        """The nodes for which the transport had no address before it got one from the log."""
+        self._learned: dict[str, str] = {}
+        """The last address from the log, of each node for which the transport had none before."""
         self._failing = LogRateLimiter(OUTAGE)
 
     def send(self, message: Message) -> None:
@@ -188,13 +188,13 @@ class MessageRouter:
 
     def _update_address(self, name: str, address: str) -> None:
         if address or not hasattr(self._transport, "check_address"):  # one without addresses learns its peers here
-            self._learned.update(self.without_address([name]))
+            if name in self._learned or self.without_address([name]):
+                self._learned[name] = address
             self._transport.update_node_address(NodeId.parse(name), address)
 
     def release_former(self, current: Set[str]) -> None:
         """Let the transport release what it keeps for other nodes, except the addresses that the program gave it."""
-        former = self._learned - current
-        self._learned -= former
+        former = {name: self._learned.pop(name) for name in self._learned.keys() - current}
         if (release := getattr(self._transport, "_release_former", None)) is not None:
             self._call(release, current, former)
 
