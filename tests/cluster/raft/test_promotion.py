@@ -108,13 +108,13 @@ class SlowRestore(Ledger):
 
 
 @pytest.fixture
-def slow_steps(monkeypatch):
+def slow_steps(monkeypatch, request):
     """Let the virtual clock advance between the steps of a restore, as a real one does."""
     next_turn = Driver._next_turn
 
     async def after_a_while(driver):
         if driver.is_restoring:
-            await anyio.sleep(0.05)
+            await anyio.sleep(getattr(request, "param", 0.05))
         await next_turn(driver)
 
     monkeypatch.setattr(Driver, "_next_turn", after_a_while)
@@ -176,6 +176,16 @@ async def test_learner_that_dies_in_its_restore_is_not_promoted(dies_after):
                 await leader.add_node(D, "d", timeout=7)
         assert leader.get_cluster_nodes() == [A]
         await leader.propose(UserCommand("alone"))
+
+
+@pytest.mark.parametrize("slow_steps", [1.7], indirect=True)
+@pytest.mark.parametrize("timeout", [6, 6.5, 7])
+async def test_learner_that_restores_in_steps_longer_than_an_election_timeout_is_promoted(slow_steps, timeout):
+    async with memory_cluster([A, B], config=COMPACTING) as cluster:
+        leader = await compacted(cluster)
+        await cluster.start(D, [], state_machine=SlowRestore())
+        await leader.add_node(D, "d", timeout=timeout)
+        assert D in leader.get_cluster_nodes()
 
 
 async def test_learner_that_has_caught_up_and_died_is_not_promoted_until_it_returns():

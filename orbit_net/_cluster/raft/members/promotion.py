@@ -43,9 +43,14 @@ class PromotionCheck:
 
     def keeps_pace(self) -> bool:
         """Return whether commits would not wait for the learner. Call it after each turn, to time the rounds."""
-        core, now = self._core, self._clock()
+        now = self._clock()
         if (response := self._latest_response()) != self._response:
             self._response, self._responded_at = response, now
+        return self.has_copied() and now - self._responded_at < self._limit
+
+    def has_copied(self) -> bool:
+        """Return whether the learner's log is close enough to the leader's, whether or not it still responds."""
+        core, now = self._core, self._clock()
         progress = core.progress.get(self._name)
         if progress is None or not progress.admitted:
             return False
@@ -54,8 +59,6 @@ class PromotionCheck:
             copied, left = progress.match - self._first, core.log.last_index - progress.match
             self._was_short = 0 < seconds < self._limit and left * seconds <= copied * self._limit
             self._began, self._first, self._last = now, progress.match, core.log.last_index
-        if now - self._responded_at >= self._limit:
-            return False
         return core.tracker.has_caught_up(self._name) or (self._was_short and now - self._began < self._limit)
 
     def is_ready(self) -> bool:
