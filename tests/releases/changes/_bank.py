@@ -22,11 +22,11 @@ def node_of(name, resolver, **options):
 
 
 @asynccontextmanager
-async def serving(node, resolver):
+async def serving(node, resolver, actor_type="Account"):
     async with node, Server([node.service]) as server:
         [address] = await server.listen("127.0.0.1:0")
         port = int(address.rpartition(":")[2])
-        resolver.add(orbit.NodeInfo(node.node_id, "127.0.0.1", port, orbit.NodeCapabilities(("Account",))))
+        resolver.add(orbit.NodeInfo(node.node_id, "127.0.0.1", port, orbit.NodeCapabilities((actor_type,))))
         yield node
 
 
