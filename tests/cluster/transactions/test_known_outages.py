@@ -1,4 +1,4 @@
-"""A node or a database that is down costs the healthy participants at most two votes for each call."""
+"""A node or a database that is down costs the healthy participants only a few votes for each call."""
 
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import product
@@ -33,6 +33,8 @@ A, B, C, OWN = (AddressableReference(kind, StringKey("ann")) for kind in ("a", "
 TRANSFER = [(A, "change", -1), (B, "change", 1)]
 MAX_PAUSE = 0.5
 """Between two attempts."""
+MAX_VOTES = 6
+"""Of a healthy participant, in a call of 30 s."""
 
 
 class Resolver:
@@ -144,13 +146,13 @@ async def running(*, batches=True, **pool_options):
 
 @pytest.mark.parametrize("batches", [False, True])
 @pytest.mark.parametrize("breaker", [None, BreakerPolicy(isolation=1.0), BreakerPolicy()], ids=["none", "1s", "5s"])
-async def test_healthy_participant_votes_only_in_the_first_and_last_attempt_of_an_outage(breaker, batches):
+async def test_healthy_participant_votes_only_a_few_times_in_an_outage(breaker, batches):
     async with running(breaker=breaker, batches=batches) as world:
         world.network.down.add("b:1")
         with pytest.raises(TransactionAborted, match="failed to reach b") as raised:
             await world.transact(TRANSFER)
         assert (raised.value.retryable, raised.value.refusal) == (True, None)
-        assert world.accounts["a"].votes == world.nodes["a"].coordinator.under_way == 2
+        assert world.accounts["a"].votes == world.nodes["a"].coordinator.under_way <= MAX_VOTES
 
 
 @pytest.mark.parametrize("seconds", [0.3, 4, 25])
@@ -159,7 +161,7 @@ async def test_call_commits_with_its_next_attempt_once_the_circuit_admits_it(sec
         world.network.down.add("b:1")
         world.after(seconds, world.network.down.clear)
         assert await world.transact(TRANSFER) < seconds + 1.0 + MAX_PAUSE + 0.1
-        assert world.accounts["a"].votes <= 2
+        assert world.accounts["a"].votes <= MAX_VOTES
 
 
 async def test_calls_for_a_database_that_is_down_share_their_probes_and_commit_when_it_returns():
@@ -171,7 +173,7 @@ async def test_calls_for_a_database_that_is_down_share_their_probes_and_commit_w
             for _ in range(20):
                 calls.start_soon(world.transact, [(A, "change", -1), (OWN, "change", 1)])
         assert anyio.current_time() - began < 20 + MAX_PAUSE + 0.1
-        assert world.accounts["a"].votes == 2 * 20
+        assert world.accounts["a"].votes <= MAX_VOTES * 20
         assert world.own.queries <= 10 * 20 + 1
 
 
@@ -199,7 +201,7 @@ async def test_loop_that_turns_to_another_actor_after_some_attempts_keeps_its_pa
 async def test_probes_do_not_open_the_circuit_in_a_short_outage():
     async with running(breaker=BreakerPolicy(isolation=30)) as world:
         world.network.down.add("b:1")
-        world.after(2, world.network.down.clear)
+        world.after(1.5, world.network.down.clear)
         assert await world.transact(TRANSFER, within=5) < 4
 
 
@@ -249,10 +251,45 @@ async def test_refusal_is_reported_before_a_later_read_whose_node_has_stopped():
 async def test_last_attempt_in_an_outage_reports_the_refusal_of_a_healthy_participant(retryable):
     async with running() as world:
         world.network.down.add("b:1")
-        world.after(1, lambda: world.accounts["a"].errors.append(TransactionRefused("sold out", retryable=retryable)))
+        refusals = [TransactionRefused("sold out", retryable=retryable) for _ in range(MAX_VOTES)]
+        world.after(4.9, lambda: world.accounts["a"].errors.extend(refusals))
         with pytest.raises(TransactionAborted) as raised:
             await world.transact(TRANSFER, within=5)
         assert (raised.value.refusal, raised.value.retryable) == ("sold out", retryable)
+
+
+@pytest.mark.parametrize("seconds", [0.1, 0.6, 3])
+async def test_refusal_that_arises_in_an_outage_is_reported_long_before_the_last_attempt(seconds):
+    async with running() as world:
+        world.network.down.add("b:1")
+        world.after(seconds, lambda: world.accounts["a"].errors.append(TransactionRefused("sold out")))
+        with anyio.fail_after(4 * seconds + 2), pytest.raises(TransactionAborted) as raised:
+            await world.transact(TRANSFER)
+        assert raised.value.refusal == "sold out"
+
+
+async def test_skipped_attempt_that_outlasts_its_time_is_not_the_last():
+    async with running() as world:
+        world.network.down.add("b:1")
+        attempts = world.nodes["a"].coordinator.attempts(within=5)
+        with pytest.raises(TransactionAborted) as raised:
+            async for attempt in attempts:
+                async with attempt as transaction:
+                    await transaction.add_operation(A, "change", -1 if attempts.number < 3 else -500)
+                    await transaction.add_operation(B, "change", 1)
+                    await anyio.sleep(5 if attempts.number == 3 else 0)
+        assert (raised.value.refusal, attempts.number) == ("not enough money", 4)
+
+
+async def test_retry_loop_of_a_program_sends_every_attempt_in_an_outage():
+    async with running() as world:
+        world.network.down.add("b:1")
+        for number in range(4):
+            with pytest.raises(TransactionAborted):
+                async with world.nodes["a"].coordinator.transaction(previous_attempts=number) as transaction:
+                    for operation in TRANSFER:
+                        await transaction.add_operation(*operation)
+        assert world.accounts["a"].votes == 4
 
 
 async def test_probes_need_no_connection_of_their_own():
@@ -275,12 +312,12 @@ async def test_probes_end_with_the_last_call_that_waits():
         assert world.own.queries == queries > 0
 
 
-async def test_failing_lookup_makes_a_healthy_participant_vote_once():
+async def test_failing_lookup_makes_a_healthy_participant_vote_only_a_few_times():
     async with running() as world:
         world.resolver.failing.add(B)
         world.after(20, world.resolver.failing.clear)
         assert await world.transact(TRANSFER) < 20 + MAX_PAUSE + 0.1
-        assert world.accounts["a"].votes == 2
+        assert world.accounts["a"].votes <= MAX_VOTES
 
 
 @pytest.mark.parametrize("moved", ["node", "actor"])

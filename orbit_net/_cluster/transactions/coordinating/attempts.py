@@ -3,6 +3,9 @@
 An attempt that will be retried suppresses its abort, and cannot see whether the loop then continues. A ``return`` in
 the loop would pass for a commit. So, as for an exception that an asyncio task never hands over, the abort is logged
 if the loop's iterator is discarded before the loop or the program has taken the outcome.
+
+In an outage, an attempt may be *skipped*: it aborts before any Prepare (see :mod:`..sending.outages`). That hides a
+refusal of a healthy participant. So attempts are also sent at growing intervals, and a skipped one is never the last.
 """
 
 from __future__ import annotations
@@ -32,6 +35,10 @@ _QUICK_ATTEMPTS: Final = 6
 """Attempts during which the backoff grows. Only later ones wait for the end of an outage."""
 _MAX_OUTAGE_WAIT: Final = 2.0
 """Seconds for that wait. It spares eight of nine attempts."""
+_FIRST_RESEND: Final = 0.25
+"""Seconds after which a repeated attempt is sent even in an outage: about the end of the quick attempts."""
+_RESEND_GROWTH: Final = 4
+"""The factor by which a call's age grows between two such attempts. In 30 s, a healthy participant votes six times."""
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -51,7 +58,9 @@ class Attempts:
         self.number = 0
         self._begin = begin
         self._within = within
-        self._end = 0.0
+        self._start = self._end = 0.0
+        self._send_at = 0.0
+        """From this time on, the next attempt cannot be skipped."""
         self._random = random
         self._last: TransactionAttempt | None = None
         self._has_fixed_operations = False
@@ -64,7 +73,8 @@ class Attempts:
 
     async def __anext__(self) -> TransactionAttempt:
         if self._last is None:
-            self._end = anyio.current_time() + self._within
+            self._start = self._send_at = anyio.current_time()
+            self._end = self._start + self._within
             await anyio.lowlevel.checkpoint()
             if self._wait_for_log is not None:
                 with anyio.CancelScope(deadline=self._end):
@@ -83,10 +93,18 @@ class Attempts:
     async def _wait_out_outage(self, last: TransactionAttempt) -> None:
         """If an outage has aborted the last attempt, wait for its end. Another attempt could not commit any sooner."""
         transaction = last._transaction  # noqa: SLF001 - of this module
-        wait = None if transaction is None else transaction._wait_for_recovery  # noqa: SLF001 - same package
-        if wait is not None and self._has_fixed_operations and self.number > _QUICK_ATTEMPTS:
-            with anyio.CancelScope(deadline=min(self._end, anyio.current_time() + _MAX_OUTAGE_WAIT)):
-                await wait()
+        obstacle = None if transaction is None else transaction._skipped_for  # noqa: SLF001 - same package
+        if obstacle is not None and obstacle.wait and self._has_fixed_operations and self.number > _QUICK_ATTEMPTS:
+            with anyio.CancelScope(deadline=min(self._send_at, anyio.current_time() + _MAX_OUTAGE_WAIT)):
+                await obstacle.wait()
+
+    def _allow_skipping(self) -> bool:
+        """Return whether the attempt that starts now may be skipped. If not, plan the next such attempt."""
+        now = anyio.current_time()
+        if now < self._send_at:
+            return True
+        self._send_at = min(self._end, self._start + max(_FIRST_RESEND, (now - self._start) * _RESEND_GROWTH))
+        return False
 
     def pause(self) -> float:
         """Return the backoff before the next attempt at a transaction, in seconds, with jitter."""
@@ -129,7 +147,7 @@ class TransactionAttempt:
         self.again = False
         self._transaction = await self._block.__aenter__()
         assert self._owner is not None
-        self._transaction._retried_until = self._owner._end  # noqa: SLF001 - same package
+        self._transaction._may_be_skipped = self._owner._allow_skipping()  # noqa: SLF001 - same package
         return self._transaction
 
     async def __aexit__(
@@ -147,7 +165,7 @@ class TransactionAttempt:
         """Have the loop continue after a retryable error, and return True, unless its time is over."""
         assert self._owner is not None
         assert self._transaction is not None
-        if self._owner.over:
+        if self._owner.over and self._transaction._skipped_for is None:  # noqa: SLF001 - same package
             return False
         self._again = True
         self._unseen_abort = weakref.finalize(self._owner, _log_unseen_abort, str(error))

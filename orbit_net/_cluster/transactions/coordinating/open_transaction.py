@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from math import inf
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import uuid4
 
@@ -14,9 +13,10 @@ from orbit_net._cluster.transactions.core.messages import TransactionOperation, 
 from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Callable, Mapping
 
     from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
+    from orbit_net._cluster.transactions.sending.outages import Obstacle
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
 
@@ -58,10 +58,9 @@ class OpenTransaction:
         self._coordinator = coordinator
         self._failed_read: OrbitError | None = None
         self._on_state_read: Callable[[], object] | None = None
-        self._wait_for_recovery: Callable[[], Awaitable[None]] | None = None
-        self._retried_until = inf
-        """From this time on, an abort is the caller's result, so an outage must not hide another actor's refusal."""
-        """For ``attempts()``: waits for the node or the database whose outage has aborted the transaction."""
+        self._may_be_skipped = False
+        """Set by ``attempts()``, which then repeats the transaction if an outage aborts it before any Prepare."""
+        self._skipped_for: Obstacle | None = None
 
     @property
     def state(self) -> TransactionState | None:

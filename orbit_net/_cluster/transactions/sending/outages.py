@@ -9,7 +9,7 @@ to the node's coordinator, or to an actor of the database. It takes no lock, and
 - A call that has been skipped may wait for the end of the outage, instead of trying again and again.
 - A probe goes through the pool and is retried, as the Prepare would be. So it needs no other connection, and opens the
   circuit breaker no sooner. An open breaker rejects it at no cost.
-- If a probe is inconclusive or slow, the Prepare is sent. So is that of a call's last attempt, whose error is reported.
+- If a probe is inconclusive or slow, the Prepare is sent.
 """
 
 from __future__ import annotations

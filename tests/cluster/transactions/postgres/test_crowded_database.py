@@ -91,7 +91,8 @@ async def test_decisions_give_their_spare_connections_to_apply(bank):
             assert (await order_with_retries(node, {ANN: 1})).state.kind is StateKind.COMMITTED
 
 
-async def test_call_for_a_database_that_is_down_makes_a_healthy_participant_vote_once(bank, monkeypatch):
+async def test_call_for_a_database_that_is_down_skips_its_repeated_attempts(bank, monkeypatch):
+    monkeypatch.setattr("orbit_net._cluster.transactions.coordinating.attempts._FIRST_RESEND", HANG)  # real time
     votes = []
     monkeypatch.setattr(Counter, "apply", lambda self, state, operation: votes.append(state) or state + 1)
     async with nodes(bank.url, shops=1) as [_, shop]:
