@@ -1,4 +1,4 @@
-"""A gRPC transport keeps no task, connection or learned address for a member that was removed."""
+"""A gRPC transport keeps no task or connection for a member that was removed, but its address."""
 
 from contextlib import AsyncExitStack
 
@@ -8,7 +8,7 @@ import pytest
 from orbit_net.observe import ConnectionDrained, ConnectionLost, observe
 from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig, RaftConsensus, RaftService
 from orbit_net.server import Server
-from support.raft_in_memory import A, B, eventually
+from support.raft_in_memory import A, B
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 CONFIG = RaftConfig(election_timeout=(1, 2), proposal_timeout=HANG)
 
 
-@pytest.mark.parametrize("given", [None, "at the start", "later"])
-async def test_leader_disconnects_from_a_removed_member_and_can_add_it_again(given):
+@pytest.mark.parametrize("is_given", [False, True])
+async def test_leader_disconnects_from_a_removed_member_and_can_add_it_again(is_given):
     nodes, addresses, closed = {}, {}, anyio.Event()
     async with AsyncExitStack() as stack:
         stack.enter_context(observe(lambda event: closed.set(), ConnectionDrained, ConnectionLost))
@@ -27,7 +27,7 @@ async def test_leader_disconnects_from_a_removed_member_and_can_add_it_again(giv
             [addresses[name]] = await server.listen("127.0.0.1:0")
         leader, transport = (
             nodes[A],
-            GrpcRaftTransport(A, addresses if given == "at the start" else {}, request_timeout=1),
+            GrpcRaftTransport(A, addresses if is_given else {}, request_timeout=1),
         )
         await leader.start(transport)
         await nodes[B].start(GrpcRaftTransport(B, addresses))
@@ -35,12 +35,8 @@ async def test_leader_disconnects_from_a_removed_member_and_can_add_it_again(giv
         await leader.add_node(B, addresses[B], learner=True)
         await nodes[B].wait_leader()
         assert not closed.is_set()
-        if given == "later":
-            transport.update_node_address(B, f"ipv4:{addresses[B]}")
         with anyio.fail_after(HANG):
             await leader.remove_node(B)
             await closed.wait()
-        await eventually(lambda: not transport._peers)  # a new address also closes a connection
-        assert transport.reaches(B) is (given is not None)
-        await leader.add_node(B, addresses[B])
+        await leader.add_node(B, "")
         assert leader.get_cluster_nodes() == [A, B]

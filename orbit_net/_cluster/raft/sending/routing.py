@@ -161,8 +161,6 @@ class MessageRouter:
         self._replies = replies
         self._transport = transport
         self._addresses: dict[str, str] = {}
-        self._learned: dict[str, str] = {}
-        """The last address from the log, of each node for which the transport had none before."""
         self._failing = LogRateLimiter(OUTAGE)
 
     def send(self, message: Message) -> None:
@@ -188,15 +186,12 @@ class MessageRouter:
 
     def _update_address(self, name: str, address: str) -> None:
         if address or not hasattr(self._transport, "check_address"):  # one without addresses learns its peers here
-            if name in self._learned or self.without_address([name]):
-                self._learned[name] = address
             self._transport.update_node_address(NodeId.parse(name), address)
 
     def release_former(self, current: Set[str]) -> None:
-        """Let the transport release what it keeps for other nodes, except the addresses that the program gave it."""
-        former = {name: self._learned.pop(name) for name in self._learned.keys() - current}
-        if (release := getattr(self._transport, "_release_former", None)) is not None:
-            self._call(release, current, former)
+        """Let the transport end its connections to all other nodes."""
+        if (release := getattr(type(self._transport), "_release_former", None)) is not None:  # a mock has any method
+            self._call(release, self._transport, current)
 
     def check_address(self, address: str) -> None:
         """Raise :class:`ConfigurationError` if the transport rejects ``address``.
