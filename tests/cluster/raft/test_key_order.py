@@ -143,3 +143,40 @@ def test_index_that_is_built_at_once_has_the_order_of_one_that_grows():
     for values in (late, early):
         values.update(dict.fromkeys(keys))
     assert list(late) == list(early)
+
+
+def test_key_that_is_deleted_while_the_index_is_built_is_left_out():
+    class Deleting(UserString):
+        """Deletes itself when it is indexed, as another thread could."""
+
+        is_armed = False
+
+        def __hash__(self):
+            if self.is_armed:
+                self.is_armed = False
+                del values[self]
+            return super().__hash__()
+
+    values, key = CopyOnWriteDict(), Deleting("gone")
+    values.update({key: 1, "kept": 2})
+    key.is_armed = True
+    assert dict(values) == {"kept": 2}
+
+
+class ItemsAsState:
+    def __getstate__(self):
+        return dict(self)
+
+    def __setstate__(self, state):
+        self.__init__()
+        self.update(state)
+
+
+class Mixed(CopyOnWriteDict, ItemsAsState):
+    __setstate__ = ItemsAsState.__setstate__
+
+
+def test_mixin_may_choose_the_pickled_state():
+    values = Mixed()
+    values["ann"] = 1
+    assert dict(pickle.loads(pickle.dumps(values))) == {"ann": 1}

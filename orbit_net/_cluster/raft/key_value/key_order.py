@@ -72,12 +72,11 @@ def _compound_label(key: Any) -> str:
 class KeyOrder(Generic[K]):
     """An index of keys in that order. ``is_complete`` is set once all keys of the dict have been added."""
 
-    __slots__ = ("_buckets", "is_complete", "removals")
+    __slots__ = ("_buckets", "is_complete")
 
     def __init__(self) -> None:
         self._buckets: list[dict[K, str]] = [{} for _ in range(_BUCKETS)]
         self.is_complete = False
-        self.removals = 0
 
     def _bucket(self, key: K, label: str) -> dict[K, str]:
         number = crc32(label.encode("utf-8", "surrogatepass")) if label else hash(key)
@@ -99,14 +98,11 @@ class KeyOrder(Generic[K]):
 
     def discard(self, key: K) -> None:
         """Remove a key. The dict may have stored an equal one with another label, such as "Ann" for "ann"."""
-        self.removals += 1
         if self._bucket(key, _label(key)).pop(key, None) is None:
             for bucket in filter(None, self._buckets):
                 bucket.pop(key, None)
 
     def __iter__(self) -> Iterator[K]:
         for bucket in filter(None, self._buckets):
-            labels, removals = bucket.copy(), self.removals  # the dict may change during the iteration
-            for key in sorted(labels, key=labels.__getitem__):
-                if removals == self.removals or key in bucket:
-                    yield key
+            labels = bucket.copy()  # the dict may change during the iteration
+            yield from sorted(labels, key=labels.__getitem__)
