@@ -193,5 +193,6 @@ def test_any_node_id_round_trips_through_its_string_form(key, namespace):
 
 @pytest.mark.parametrize("port", ["50051", None])
 def test_node_info_names_a_port_that_is_no_number(port):
-    with pytest.raises(ConfigurationError, match=f"the port of the node default:a is {port!r}"):
+    with pytest.raises(ConfigurationError, match=f"the port of the node default:a is {port!r}") as raised:
         NodeInfo(NodeId("a"), "127.0.0.1", port)
+    assert isinstance(raised.value, TypeError)
