@@ -268,7 +268,7 @@ async def test_refusal_that_arises_in_an_outage_is_reported_long_before_the_last
         assert raised.value.refusal == "sold out"
 
 
-async def test_skipped_attempt_that_outlasts_its_time_is_not_the_last():
+async def test_attempt_that_outlasts_the_time_of_its_loop_is_sent_and_is_the_last():
     async with running() as world:
         world.network.down.add("b:1")
         attempts = world.nodes["a"].coordinator.attempts(within=5)
@@ -278,7 +278,7 @@ async def test_skipped_attempt_that_outlasts_its_time_is_not_the_last():
                     await transaction.add_operation(A, "change", -1 if attempts.number < 3 else -500)
                     await transaction.add_operation(B, "change", 1)
                     await anyio.sleep(5 if attempts.number == 3 else 0)
-        assert (raised.value.refusal, attempts.number) == ("not enough money", 4)
+        assert (raised.value.refusal, attempts.number) == ("not enough money", 3)
 
 
 async def test_retry_loop_of_a_program_sends_every_attempt_in_an_outage():

@@ -98,13 +98,13 @@ class Attempts:
             with anyio.CancelScope(deadline=min(self._send_at, anyio.current_time() + _MAX_OUTAGE_WAIT)):
                 await obstacle.wait()
 
-    def _allow_skipping(self) -> bool:
-        """Return whether the attempt that starts now may be skipped. If not, plan the next such attempt."""
+    def _skippable_until(self) -> float | None:
+        """Return until when the attempt that starts now may be skipped. If it must be sent, plan the next such one."""
         now = anyio.current_time()
         if now < self._send_at:
-            return True
+            return self._end
         self._send_at = min(self._end, self._start + max(_FIRST_RESEND, (now - self._start) * _RESEND_GROWTH))
-        return False
+        return None
 
     def pause(self) -> float:
         """Return the backoff before the next attempt at a transaction, in seconds, with jitter."""
@@ -147,7 +147,7 @@ class TransactionAttempt:
         self.again = False
         self._transaction = await self._block.__aenter__()
         assert self._owner is not None
-        self._transaction._may_be_skipped = self._owner._allow_skipping()  # noqa: SLF001 - same package
+        self._transaction._skippable_until = self._owner._skippable_until()  # noqa: SLF001 - same package
         return self._transaction
 
     async def __aexit__(

@@ -58,7 +58,7 @@ class OpenTransaction:
         self._coordinator = coordinator
         self._failed_read: OrbitError | None = None
         self._on_state_read: Callable[[], object] | None = None
-        self._may_be_skipped = False
+        self._skippable_until: float | None = None
         """Set by ``attempts()``, which then repeats the transaction if an outage aborts it before any Prepare."""
         self._skipped_for: Obstacle | None = None
 
