@@ -56,6 +56,8 @@ SETTLING_DAYS = 3
 WINDOW_DAYS = 2
 TOLERANCE = {"tasks": 0, "connections": 0, "series": 0, "objects": 400}
 """Growth that is no leak. That of the objects is for Python's caches and the samples: four for each replaced node."""
+TRIO_TOLERANCE = TOLERANCE | {"objects": 800}
+"""On trio the objects also vary by up to 600 from day to day, in both directions."""
 LRU_CACHE = type(lru_cache(len))
 
 TRANSPORT = TransportConfig(keep_alive_interval=HOUR / 2, request_timeout=HOUR)
@@ -119,7 +121,7 @@ class Node:
             self.id, founders, RAFT, state_machine=store, storage=raft.MemoryStorage(), random=Random(self.address)
         )
         self.values = raft.ReplicatedKeyValue(self.raft, store)
-        transport = raft.GrpcRaftTransport(self.id, {self.id: self.address}, config=TRANSPORT)
+        transport = self.transport = raft.GrpcRaftTransport(self.id, {self.id: self.address}, config=TRANSPORT)
         transport._new_factory = partial(transport._new_factory, connector=network.connect)
         transport._channels = transport._new_factory()
         services = [OrbitConnectionService(self.id, echo), OrbitHealthService(), raft.RaftService(self.raft)]
@@ -178,6 +180,9 @@ class Site:
             await anyio.sleep(RAFT.heartbeat_interval)
         old.stop.set()
         await old.stopped.wait()
+        # A transport keeps the address of each former member, without a limit, because programs use it.
+        for addresses in (self.home.transport._addresses, self.home.transport._first_addresses):
+            del addresses[str(old.id)]
         for _ in range(6):  # late calls open its circuit
             with suppress(OrbitError):
                 await HealthServiceStub(await self.home.pool.get_connection(old.address)).check(HealthCheckRequest())
@@ -263,12 +268,12 @@ async def soak(days):
     return samples
 
 
-def growing(samples):
+def growing(samples, tolerances):
     """Return the kinds that were higher on each of the last days than on each of the first ones after settling."""
     first, last = samples[SETTLING_DAYS:][:WINDOW_DAYS], samples[-WINDOW_DAYS:]
     return [
         kind
-        for kind, tolerance in TOLERANCE.items()
+        for kind, tolerance in tolerances.items()
         if min(day[kind] for day in last) > max(day[kind] for day in first) + tolerance
     ]
 
@@ -311,4 +316,5 @@ def main(loop, days, leak=None):
     scale_down(pytest.MonkeyPatch())
     plant(leak)
     samples = anyio.run(soak, int(days), backend=loop)
-    print(json.dumps({"samples": samples, "growing": growing(samples)}))
+    kinds = growing(samples, TRIO_TOLERANCE if loop == "trio" else TOLERANCE)
+    print(json.dumps({"samples": samples, "growing": kinds}))
