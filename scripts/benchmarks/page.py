@@ -57,13 +57,16 @@ A *floor* is a cost that no design in pure Python can avoid:
 - **Start-up** includes importing orbit_net's dependencies.
 - **A blocking call** must be handed to the event loop's thread and back.
 - **Wide messages** need a step in Python for each field.
-- **One connection** is served by a single thread on each side, so the CPU time of a call limits its rate. The 50,000
-  calls a second that the Orbit-RS documentation expects on one connection would leave 20 µs a call,
-  which is out of reach.
+- **One connection** is served by a single thread on each side, so the CPU time of a request limits its rate. The 50,000
+  requests a second that the Orbit-RS documentation expects on one connection leave 20 µs for each. CPython needs more.
+  On PyPy with trio, invocations on a stream reach that rate. PyPy needs some seconds of [warm-up](#the-warm-up-of-pypy),
+  and its slowest calls take [longer](#rates-and-latencies-beside-those-of-orbit-rs) than CPython's.
 
-Higher rates need several processes. If a small call takes 100 µs, 100,000 calls a second need 10 to 12 [server
-processes](../grpc/server.md#several-cores), each with its own core and connection. The clients need about as many
-processes.
+Higher rates need [several processes](../grpc/server.md#several-cores), each with its own core and connection. The table
+shows how many cores of the clients/servers 100,000 requests a second keep busy. It is computed from the CPU times of
+[the four transports](#the-four-transports).
+
+{cores}\
 
 ## Measuring
 
@@ -96,7 +99,7 @@ Each protocol had four callers with TLS and four without. The test ran on loopba
 bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
 asyncio`.
 """
-_MAIN = ("transports", "expected", "typical", "raft", "raft-restart", "transactions")
+_MAIN = ("transports", "expected", "warm-up", "typical", "raft", "raft-restart", "transactions")
 """The sections of the first page. They include cases in which a peer wins, and the page links to more of those."""
 _SIDES = ("cpu_us", "server_us")
 
@@ -139,6 +142,10 @@ def _relative(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per:
 
 def _lone_latency(samples: Samples, peer: str) -> str:
     return _medians([[1_000 / rate for rate in samples[peer]["one"]["rate"]]], _figure, " ms")
+
+
+def _rate_in(second: int, samples: Samples, peer: str) -> str:
+    return _figure(dict(enumerate(samples[peer]["stream"]["rate"], 1))[second])
 
 
 def _durable_share(samples: Samples, peer: str) -> str:
@@ -190,7 +197,7 @@ def _survival(samples: Samples, peer: str) -> str:
 
 _elapsed = partial(_relative, names=["ms"], unit=" ms")
 _rate = partial(_value, names=["rate"], unit="")
-_latency = partial(_value, names=["p50_us", "p99_us"])
+_latency = partial(_value, names=["p50_us", "p99_us", "p99.9_us"], unit=" ms", per=1_000)
 _TYPICAL = {
     "one-row": "1 row, one at a time",
     "rows-1": "1 row",
@@ -211,7 +218,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         "The four transports",
         """*orbit_net* uses the services, the senders and the pool of `orbit_net.orbit_rs`. *grpcio* is a plain program
         on `grpc.aio`, with the same protos and protobuf in C. It builds each message from tuples and sets a timeout,
-        but has no retries, metrics or checks of its input. One process serves all nodes.
+        but has no retries, metrics or checks of its input. *PyPy* is the orbit_net program on that interpreter, after
+        its [warm-up](#the-warm-up-of-pypy). One process serves all nodes.
 
         The figures for `OpenStream` are per invocation, each of another actor. orbit_net's stream
         [shares writes](../grpc/streams.md#when-a-message-is-sent). The targets of a Commit are on three nodes.""",
@@ -254,17 +262,25 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         latency of 0.5 to 1 ms at p50, and 2 to 5 ms at p99.
 
         The table shows the same programs on one loopback connection, with 64 requests in flight or with 1 caller.
-        Each process holds 20,000 actor references, so a full garbage collection shows in p99. In the last row, both
-        processes [freeze](process.md#garbage-collection) the objects of their start.
+        A latency is given as p50/p99/p99.9, from samples of 2 s. Each process holds 20,000 actor references, so
+        garbage collection shows in the tail. In the row `gc.freeze()`, both processes
+        [freeze](process.md#garbage-collection) the objects of their start.
         Orbit-RS also expects 100 to 500 kB per connection: see
         [memory](../bench/details.md#memory-per-idle-connection).""",
         {
             "invocations of 1 kB per second": _rate("stream-1kb"),
-            "their p50/p99": _latency("stream-1kb"),
+            "their latency": _latency("stream-1kb"),
             "checks per second": _rate("check"),
-            "check, p50/p99": _latency("check"),
-            "1 caller, p50/p99": _latency("one-check"),
+            "their latency, 64 callers": _latency("check"),
+            "1 caller": _latency("one-check", unit=" µs", per=1),
         },
+    ),
+    "warm-up": (
+        "The warm-up of PyPy",
+        """PyPy compiles the code that runs often, so a new process starts slowly. The table shows the invocations on
+        one `OpenStream` in single seconds of load, counted from the start of both processes. Each figure is a single
+        sample.""",
+        {f"second {number}": partial(_rate_in, number) for number in (1, 2, 3, 4, 8, 12)},
     ),
     "pool": (
         "The connection pool",
@@ -669,10 +685,18 @@ def _later_runs(data: Mapping[str, Any]) -> str:
     return "".join(f"\nA later run measured {', '.join(some)}.\nIt was {run}.\n" for run, some in titles.items())
 
 
+def _cores(samples: Samples) -> str:
+    """Return the table of the cores that 100,000 requests a second need: one for each 10 µs of a request."""
+    columns = {"invocations": "stream", "pooled checks": "check", "Prepares": "prepare"}
+    cells = [_value(work, unit="", per=10) for work in columns.values()]
+    return _table(["cores", *columns], [[peer, *(_text(cell, samples, peer) for cell in cells)] for peer in samples])
+
+
 def benchmarks(data: Mapping[str, Any]) -> str:
     """Return the main page."""
     sections = [section(name, data["sections"].get(name, {})) for name in _MAIN]
-    return _HEAD.format(**data, later_runs=_later_runs(data)) + "\n".join([*filter(None, sections), _FOOT])
+    foot = _FOOT.format(cores=_cores(data["sections"].get("transports", {})))
+    return _HEAD.format(**data, later_runs=_later_runs(data)) + "\n".join([*filter(None, sections), foot])
 
 
 def details(data: Mapping[str, Any]) -> str:

@@ -17,8 +17,8 @@ Samples = dict[str, dict[str, dict[str, list[float]]]]
 """By peer, workload and figure, the value of each repetition."""
 
 _LIMIT = 60.0
-_JIT = 20
-"""PyPy's warm-up, in samples."""
+_JIT = 24
+"""PyPy's warm-up for each workload, in samples of the plain length. The section "warm-up" shows what it needs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ def measure(section: Section, plan: Plan, log: Callable[[str], None]) -> tuple[S
 
     def sample(work: str, warm: bool, peer: Peer) -> None:
         if work in (peer.only or section.workloads):
-            seconds = plan.seconds * section.stretch * (_JIT if peer.pypy and not warm else 1)
+            seconds = plan.seconds * (_JIT if peer.pypy and not warm else section.stretch)
             figures = pairs[peer.label].sample(work, seconds)
             for name, value in figures.items() if warm else ():
                 samples[peer.label].setdefault(work, {}).setdefault(name, []).append(round(value, 1))

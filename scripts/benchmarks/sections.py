@@ -70,6 +70,7 @@ _TRANSPORTS = [
     Peer("grpcio", "benchmarks.transports.grpcio_client", "benchmarks.transports.grpcio_server"),
     *_loops("orbit_net", "benchmarks.transports.orbit"),
 ]
+_ON_PYPY = _loops("PyPy", "benchmarks.transports.orbit", pypy=True)
 _BULK = ("pipelined-64kib", "pipelined-1mib")
 _STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
 LOADS = ("0.8", "2", "5")
@@ -94,7 +95,12 @@ def _abused(name: str) -> list[Peer]:
 
 
 SECTIONS = {
-    "transports": Section(("stream", "check", "prepare", "targets-10", "heartbeat"), _TRANSPORTS, has_protos=True),
+    "transports": Section(
+        ("stream", "check", "prepare", "targets-10", "heartbeat"), [*_TRANSPORTS, *_ON_PYPY], has_protos=True
+    ),
+    "warm-up": Section(
+        ("stream",), [*_TRANSPORTS[1:], *_ON_PYPY], stretch=4, has_protos=True, max_repetitions=12, warms_up=False
+    ),
     "lists": Section(
         [f"{kind}-{size}" for kind in ("targets", "changing", "operations") for size in (100, 1_000)],
         _TRANSPORTS,
@@ -108,8 +114,10 @@ SECTIONS = {
     ),
     "expected": Section(
         ("stream-1kb", "check", "one-check"),
-        [*_TRANSPORTS, Peer("`gc.freeze()`, asyncio", "benchmarks.transports.orbit:FROZEN")],
+        [*_TRANSPORTS, Peer("`gc.freeze()`, asyncio", "benchmarks.transports.orbit:FROZEN"), *_ON_PYPY],
+        stretch=8,  # one pause delays all 64 calls in flight, which must be well under 1 % of a sample
         has_protos=True,
+        max_repetitions=7,
     ),
     "pool": Section(
         ("unary",),

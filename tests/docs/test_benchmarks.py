@@ -29,5 +29,16 @@ def test_durable_calls_are_compared_with_the_slower_baseline_of_each_repetition(
     assert text.endswith("|S|4,000 ±68 %|2,000 ±0 %|500 ±109 %|0.50× ±54 %|\n")
 
 
+def test_warm_up_shows_single_seconds_and_no_median():
+    text = page.section("warm-up", {"PyPy": {"stream": {"rate": [1000, 20000, 30000, 40000]}}})
+    assert text.endswith("|PyPy|1,000|20,000|30,000|40,000|–|–|\n")
+
+
+def test_count_of_cores_follows_the_measured_cpu_time():
+    data = json.loads((ROOT / DATA).read_text("utf-8"))
+    data["sections"]["transports"] = {"ours": {"stream": {"cpu_us": [20], "server_us": [45]}}}
+    assert "|ours|2.0/4.5|–|–|\n" in page.benchmarks(data)
+
+
 def test_benchmark_section_without_samples_is_left_out():
     assert page.section("raft", {}) == ""

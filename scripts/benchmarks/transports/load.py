@@ -60,7 +60,7 @@ class Client(Protocol):
 
 def _percentiles(latencies: list[float]) -> Figures:
     latencies.sort()
-    return {f"p{percent}_us": latencies[len(latencies) * percent // 100] * 1e6 for percent in (50, 99)}
+    return {f"p{percent}_us": latencies[int(len(latencies) * percent / 100)] * 1e6 for percent in (50, 99, 99.9)}
 
 
 async def _calls(call: Call, callers: int, seconds: float) -> Figures:
