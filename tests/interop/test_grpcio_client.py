@@ -16,7 +16,7 @@ from grpclib.const import Status
 from grpclib.encoding.proto import ProtoStatusDetailsCodec
 from grpclib.exceptions import GRPCError
 
-from orbit_net.server import ServerSettings, current_call
+from orbit_net.server import FloodLimits, ServerSettings, current_call
 from support.echo import Echo
 from support.grpcio_peer import CLIENT, Signal, in_thread, our_server
 from support.timeouts import HANG, retry_until_started
@@ -528,7 +528,8 @@ async def test_overlong_status_message_reaches_grpcio_truncated(text):
 
 @pytest.mark.stress
 async def test_cancelled_calls_to_an_unknown_method_do_not_disturb_other_calls():
-    held, cancelled = anyio.Event(), 1_000
+    # The server counts the resets of one read before it sees their methods, so a burst must be within the limit.
+    held, burst = anyio.Event(), FloodLimits().resets // 2
 
     class Holding(Echo):
         def __init__(self):
@@ -547,13 +548,10 @@ async def test_cancelled_calls_to_an_unknown_method_do_not_disturb_other_calls()
         honest = [stub.unary.future(b"%d" % number) for number in range(12)]
         await held.wait()
         unknown = stub.channel.unary_unary("/test.Echo/Missing")
-
-        def attack():
-            for _ in range(cancelled):
-                call = unknown.future(b"x")
-                call.cancel()
-
-        await in_thread(attack)
+        for _ in range(10):
+            for _ in range(burst):  # the server cannot run meanwhile, so each reset arrives before its answer
+                unknown.future(b"x").cancel()
+            assert await in_thread(unknown.future(b"x").code) is grpc.StatusCode.UNIMPLEMENTED
         service.go.set()
         replies = [await in_thread(call.result) for call in honest]
         assert replies == [b"%d" % number for number in range(12)]
