@@ -19,7 +19,7 @@ _HEAD = """\
 # Benchmarks
 
 `make bench` generates this page, and keeps the samples in `docs/bench/samples.json`. Each section comes from one run.
-The last full run was on {date}, under Linux on {machine}, with {versions}.
+The main run was on {date}, under Linux on {machine}, with {versions}.
 {later_runs}\
 
 Unless a section says otherwise, client and server are separate processes on one machine, connected by loopback TCP. On
@@ -679,7 +679,7 @@ def section(name: str, samples: Samples) -> str:
 
 
 def _later_runs(data: Mapping[str, Any]) -> str:
-    """Return a paragraph for each run that has replaced sections of the last full one."""
+    """Return a paragraph for each run that has added or replaced sections of the main one."""
     titles: dict[str, list[str]] = {}
     for name, run in data.get("later", {}).items():
         titles.setdefault("on {date}, on {machine}, with {versions}".format(**run), []).append(f"*{TABLES[name][0]}*")
