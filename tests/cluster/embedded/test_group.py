@@ -89,6 +89,8 @@ async def test_lone_voter_founds_once_its_other_peers_have_responded(tmp_path, c
 
 async def test_lone_voter_of_a_grown_group_founds_no_second_one_after_a_lost_disk(tmp_path):
     peers = peers_named("a", "b")
+    async with group({"a": peers["a"]}, tmp_path):  # before b starts, which could otherwise found a group of both
+        pass
     async with member("b", peers, tmp_path) as b:
         async with group(peers, tmp_path, "a", voters=["a"]) as [a]:
             await a.raft.add_node(NodeId("b"), peers["b"])
