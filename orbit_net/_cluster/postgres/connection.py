@@ -59,22 +59,21 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
         self._scram: Scram | None = None
         parameters = settings.parameters
         options = parameters.get("options", "")
-        super().__init__(
-            raw(settings.user),
-            database=raw(settings.database),
-            sock=connected,
-            ssl_context=False,
-            application_name=raw(
-                parameters.get("application_name", parameters.get("fallback_application_name", "orbit_net"))
-            ),
-            startup_params={"client_encoding": "UTF8"} | ({"options": raw(options)} if options.strip() else {}),
-        )
-        # A server can skip authentication, or end SCRAM before it has proved that it knows the password.
+        application = parameters.get("application_name", parameters.get("fallback_application_name", "orbit_net"))
         try:
+            super().__init__(
+                raw(settings.user),
+                database=raw(settings.database),
+                sock=connected,
+                ssl_context=False,
+                application_name=raw(application),
+                startup_params={"client_encoding": "UTF8"} | ({"options": raw(options)} if options.strip() else {}),
+            )
+            # A server can skip authentication, or end SCRAM before it has proved that it knows the password.
             self._check_method()
             self._check_verified()
-        except Unusable:
-            self.close()
+        except BaseException:
+            self.close()  # the driver does not if its first write fails
             raise
 
     def handle_AUTHENTICATION_REQUEST(self, data: bytes, context: Any) -> None:  # noqa: N802 - pg8000's name

@@ -28,6 +28,42 @@ _TCP_OPTIONS: Final = {
 }
 
 
+class _TlsSocket(ssl.SSLSocket):
+    """A TLS socket whose failure does not spread to other connections.
+
+    From OpenSSL 3.4, a failed write stays in the thread's error queue, and CPython does not clear that (gh-148594). The
+    next read that has to wait, on any TLS connection in that thread, then raises the same error. A handshake and a read
+    can write too.
+    """
+
+    def do_handshake(self, block: bool = False) -> None:
+        try:
+            super().do_handshake(block)
+        except OSError:
+            _clear_error_queue()
+            raise
+
+    def read(self, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return super().read(*args, **kwargs)
+        except OSError:
+            _clear_error_queue()
+            raise
+
+    def send(self, data: Any, flags: int = 0) -> int:
+        try:
+            return super().send(data, flags)
+        except OSError:
+            _clear_error_queue()
+            raise
+
+
+def _clear_error_queue() -> None:
+    """The ssl module has no function for this, but clears the queue whenever it creates a connection."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="localhost")
+
+
 def addresses(host: Host) -> list[tuple[int, Any]]:
     """Return the address family and the address of each of a server's sockets. Raises :class:`OSError`."""
     if host.is_socket:
@@ -127,6 +163,7 @@ def tls_context(parameters: Mapping[str, str]) -> ssl.SSLContext:
             context.load_cert_chain(certificate, key, password=lambda: parameters.get("sslpassword", ""))
     except (OSError, ValueError) as error:
         raise Unusable(f"cannot load the TLS files ({loading}): {error}") from None
+    context.sslsocket_class = _TlsSocket
     context.set_alpn_protocols(["postgresql"])
     if parameters.get("ssl_min_protocol_version", "").endswith("1.3"):
         context.minimum_version = ssl.TLSVersion.TLSv1_3

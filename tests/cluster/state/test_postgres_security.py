@@ -1,13 +1,17 @@
 """TLS, authentication and libpq's defaults, against real servers. Where both should agree, psql is the control."""
 
+import socket
+import ssl
 import struct
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from urllib.parse import quote
 
 import anyio
 import pytest
 
+from orbit_net._cluster.postgres.connection import Connector, PostgresConnection
+from orbit_net._cluster.postgres.settings import PostgresSettings
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net.errors import StorageError
 from support.postgres_server import PASSWORD, postgres
@@ -139,6 +143,36 @@ async def test_statement_is_cancelled_over_tls_and_its_connection_stays_usable(s
 
     async with store_of(state={"postgres": f"{base(server)} sslmode=require"}) as store:
         assert await store.backend._pool.run(sleep) == [[1]]
+
+
+def tls_connector(server, kind=None):
+    return Connector(PostgresSettings.load(f"{base(server)} sslmode=require", {}), 30, kind)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_failed_tls_write_does_not_fail_another_connection_of_the_thread(server, is_closed):
+    connector = tls_connector(server)
+    with closing(connector.connect()) as healthy, closing(connector.connect()) as broken:
+        broken.interrupt()
+        if is_closed:
+            broken.close()  # which sends a Terminate
+        else:
+            with pytest.raises((ConnectionError, ssl.SSLError)):
+                broken.run(("SELECT 1",))
+        assert healthy.run(("SELECT 1 FROM pg_sleep(0.05)",)) == [[1]]  # only a read that has to wait is affected
+
+
+def test_connection_that_fails_at_its_first_write_is_closed_at_once(server):
+    class Broken(PostgresConnection):
+        def __init__(self, settings, host, address, connected):
+            made.append(self)  # as a traceback does
+            socket.socket.shutdown(connected, socket.SHUT_WR)
+            super().__init__(settings, host, address, connected)
+
+    made = []
+    with pytest.raises(StorageError, match=r"connection to .* failed"):
+        tls_connector(server, Broken).connect()
+    assert made[0].socket.fileno() == -1
 
 
 @pytest.mark.parametrize(
