@@ -7,6 +7,7 @@ import socket
 import ssl
 import struct
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,7 +16,7 @@ from orbit_net._cluster.unusable import Unusable
 from orbit_net._rpc.transport.sockets.socket import tune
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from orbit_net._cluster.postgres.settings import Host
 
@@ -37,25 +38,32 @@ class _TlsSocket(ssl.SSLSocket):
     """
 
     def do_handshake(self, block: bool = False) -> None:
-        try:
+        with _isolating_failures():
             super().do_handshake(block)
-        except OSError:
-            _clear_error_queue()
-            raise
 
     def read(self, *args: Any, **kwargs: Any) -> Any:
-        try:
+        with _isolating_failures():
             return super().read(*args, **kwargs)
-        except OSError:
-            _clear_error_queue()
-            raise
 
     def send(self, data: Any, flags: int = 0) -> int:
-        try:
+        with _isolating_failures():
             return super().send(data, flags)
-        except OSError:
-            _clear_error_queue()
-            raise
+
+    def sendall(self, data: Any, flags: int = 0) -> None:
+        with _isolating_failures():  # on PyPy it does not call send()
+            super().sendall(data, flags)
+
+
+@contextmanager
+def _isolating_failures() -> Iterator[None]:
+    try:
+        yield
+    except OSError:
+        _clear_error_queue()
+        raise
+    except RuntimeError:  # PyPy 7.3.19 fails to find a text for the entry in the queue
+        _clear_error_queue()
+        raise ConnectionError("the TLS connection is broken") from None
 
 
 def _clear_error_queue() -> None:
@@ -100,6 +108,8 @@ def open_socket(family: int, address: Any, parameters: Mapping[str, str], timeou
 def _check_peer(connected: socket.socket, expected: str) -> None:
     if sys.platform != "linux":
         raise Unusable("requirepeer is supported only on Linux")
+    if not hasattr(socket, "SO_PEERCRED"):  # as on PyPy
+        raise Unusable("requirepeer is not supported by this Python, which has no socket.SO_PEERCRED")
     import pwd  # noqa: PLC0415 - Windows has none
 
     _, uid, _ = struct.unpack("iII", connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))

@@ -162,6 +162,16 @@ def test_failed_tls_write_does_not_fail_another_connection_of_the_thread(server,
         assert healthy.run(("SELECT 1 FROM pg_sleep(0.05)",)) == [[1]]  # only a read that has to wait is affected
 
 
+def test_runtime_error_of_pypys_failed_tls_write_is_a_connection_error(server, monkeypatch):
+    def fail(*_):
+        raise RuntimeError("cannot use string() on <cdata 'char *' NULL>")
+
+    with closing(tls_connector(server).connect()) as connection:
+        monkeypatch.setattr(ssl.SSLSocket, "sendall", fail)
+        with pytest.raises(ConnectionError, match="TLS connection is broken"):
+            connection.run(("SELECT 1",))
+
+
 def test_connection_that_fails_at_its_first_write_is_closed_at_once(server):
     class Broken(PostgresConnection):
         def __init__(self, settings, host, address, connected):
@@ -233,12 +243,18 @@ async def test_password_and_user_need_not_be_utf_8(server):
 
 
 async def test_requirepeer_rejects_a_socket_owned_by_another_user(server):
-    if sys.platform != "linux":
-        pytest.skip("not applicable: requirepeer is supported only on Linux")
+    if sys.platform != "linux" or not hasattr(socket, "SO_PEERCRED"):
+        pytest.skip("not applicable: requirepeer needs Linux and SO_PEERCRED")
     text = f"{base(server)} host={server.folder} requirepeer="
     assert (await connect(text + server.folder.owner()))[0] == "orbit"
     with pytest.raises(Unusable, match="requirepeer is someone"):
         await connect(f"{text}someone")
+
+
+async def test_requirepeer_is_refused_if_python_cannot_check_it(server, monkeypatch):
+    monkeypatch.delattr(socket, "SO_PEERCRED", raising=False)
+    with pytest.raises(Unusable, match=r"requirepeer is .*supported"):
+        await connect(f"{base(server)} host={server.folder} requirepeer=someone")
 
 
 async def test_connection_uses_pg_variables_and_libpq_files_in_the_home_directory(server, site, tmp_path, monkeypatch):
