@@ -7,7 +7,7 @@ import socket
 import ssl
 import struct
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cache
 from math import inf
 from secrets import token_urlsafe
@@ -19,7 +19,7 @@ from pg8000.exceptions import DatabaseError  # type: ignore[import-untyped]
 from orbit_net._cluster.postgres.connection_string import raw
 from orbit_net._cluster.postgres.errors import describe
 from orbit_net._cluster.postgres.scram import Scram
-from orbit_net._cluster.postgres.sockets import addresses, open_socket, start_tls, tls_context
+from orbit_net._cluster.postgres.sockets import addresses, isolating_tls_failures, open_socket, start_tls, tls_context
 from orbit_net._cluster.postgres.standby import IS_STANDBY
 from orbit_net._cluster.unusable import Unusable
 from orbit_net.errors import ConfigurationError, StorageError
@@ -51,6 +51,7 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
         """The number by which its backends are found."""
         self.completed = b""
         """The command tag of the last statement, such as ``INSERT 0 3``."""
+        self._isolated = isolating_tls_failures if isinstance(connected, ssl.SSLSocket) else nullcontext
         self._settings = settings
         self._address = address
         self._key = b""
@@ -61,14 +62,15 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
         options = parameters.get("options", "")
         application = parameters.get("application_name", parameters.get("fallback_application_name", "orbit_net"))
         try:
-            super().__init__(
-                raw(settings.user),
-                database=raw(settings.database),
-                sock=connected,
-                ssl_context=False,
-                application_name=raw(application),
-                startup_params={"client_encoding": "UTF8"} | ({"options": raw(options)} if options.strip() else {}),
-            )
+            with self._isolated():
+                super().__init__(
+                    raw(settings.user),
+                    database=raw(settings.database),
+                    sock=connected,
+                    ssl_context=False,
+                    application_name=raw(application),
+                    startup_params={"client_encoding": "UTF8"} | ({"options": raw(options)} if options.strip() else {}),
+                )
             # A server can skip authentication, or end SCRAM before it has proved that it knows the password.
             self._check_method()
             self._check_verified()
@@ -144,7 +146,7 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
 
         After ``cancel_after`` seconds without a response, the server is sent a cancel request. Its response follows.
         """
-        self.socket.sendall(b"".join([*map(_encode, statements), _message(b"S")]))
+        self._send(b"".join([*map(_encode, statements), _message(b"S")]))
         return self._rows(Context(statements[0][0]), cancel_after)
 
     def run_whole(self, *statements: Statement) -> list[Any]:
@@ -156,7 +158,7 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
 
     def run_text(self, text: str) -> list[Any]:
         """Execute the statements of one text without parameters, and return the rows of all."""
-        self.socket.sendall(_message(b"Q", text.encode() + b"\0"))
+        self._send(_message(b"Q", text.encode() + b"\0"))
         return self._rows(Context(text), None)
 
     def _rows(self, context: Any, cancel_after: float | None) -> list[Any]:
@@ -186,9 +188,14 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
             self.message_types[kind](bytes(buffer[_HEADER.size : length + 1]), context)
             del buffer[: length + 1]
 
+    def _send(self, data: bytes) -> None:
+        with self._isolated():
+            self.socket.sendall(data)
+
     def _read(self) -> bytes:
-        if data := self.socket.recv(65_536):
-            return data
+        with self._isolated():
+            if data := self.socket.recv(65_536):
+                return data
         raise ConnectionError("closed by the server")
 
     def _receive_or_cancel(self, context: Any, seconds: float) -> None:
@@ -197,7 +204,7 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
             self.socket.settimeout(max(seconds, 0.001))
             self._receive(context)
         except TimeoutError:
-            with suppress(OSError, Unusable):
+            with suppress(OSError, Unusable), self._isolated():
                 self._cancel()
             self.socket.settimeout(_CANCEL_TIMEOUT)
             self._receive(context)
@@ -225,10 +232,10 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
     def close(self) -> None:
         """Close the connection. Never raises, which would hide the error that is the reason for closing."""
         file: Any = getattr(self, "_sock", None)
-        with suppress(Exception):
+        with suppress(Exception), self._isolated():
             super().close()
         # The driver only drops this file. A traceback may still refer to it, and would keep the socket open.
-        with suppress(Exception):
+        with suppress(Exception), self._isolated():
             file.close()
         self.socket.close()
 

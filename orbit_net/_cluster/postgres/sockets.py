@@ -29,41 +29,22 @@ _TCP_OPTIONS: Final = {
 }
 
 
-class _TlsSocket(ssl.SSLSocket):
-    """A TLS socket whose failure does not spread to other connections.
+@contextmanager
+def isolating_tls_failures() -> Iterator[None]:
+    """Keep a failure on one TLS socket from spreading to other connections.
 
     From OpenSSL 3.4, a failed write stays in the thread's error queue, and CPython does not clear that (gh-148594). The
     next read that has to wait, on any TLS connection in that thread, then raises the same error. A handshake and a read
-    can write too.
+    can write too. A subclass of ``SSLSocket`` cannot do this: gevent and eventlet replace that class with their own.
     """
-
-    def do_handshake(self, block: bool = False) -> None:
-        with _isolating_failures():
-            super().do_handshake(block)
-
-    def read(self, *args: Any, **kwargs: Any) -> Any:
-        with _isolating_failures():
-            return super().read(*args, **kwargs)
-
-    def send(self, data: Any, flags: int = 0) -> int:
-        with _isolating_failures():
-            return super().send(data, flags)
-
-    def sendall(self, data: Any, flags: int = 0) -> None:
-        with _isolating_failures():  # on PyPy it does not call send()
-            super().sendall(data, flags)
-
-
-@contextmanager
-def _isolating_failures() -> Iterator[None]:
     try:
         yield
-    except OSError:
-        _clear_error_queue()
-        raise
     except RuntimeError:  # PyPy 7.3.19 fails to find a text for the entry in the queue
         _clear_error_queue()
         raise ConnectionError("the TLS connection is broken") from None
+    except Exception:  # the driver wraps an OSError
+        _clear_error_queue()
+        raise
 
 
 def _clear_error_queue() -> None:
@@ -134,7 +115,8 @@ def start_tls(plain: socket.socket, context: ssl.SSLContext, host: Host, paramet
             raise Unusable(f"the server does not support TLS, which sslmode={parameters['sslmode']} requires")
         if response != b"S":
             raise ConnectionError("invalid response to the TLS request" if response else "closed by the server")
-    encrypted = context.wrap_socket(plain, server_hostname=None if parameters.get("sslsni") == "0" else host.name)
+    with isolating_tls_failures():
+        encrypted = context.wrap_socket(plain, server_hostname=None if parameters.get("sslsni") == "0" else host.name)
     if is_direct and encrypted.selected_alpn_protocol() is None:
         encrypted.close()
         raise Unusable("the server did not select the ALPN protocol postgresql, which sslnegotiation=direct requires")
@@ -173,7 +155,6 @@ def tls_context(parameters: Mapping[str, str]) -> ssl.SSLContext:
             context.load_cert_chain(certificate, key, password=lambda: parameters.get("sslpassword", ""))
     except (OSError, ValueError) as error:
         raise Unusable(f"cannot load the TLS files ({loading}): {error}") from None
-    context.sslsocket_class = _TlsSocket
     context.set_alpn_protocols(["postgresql"])
     if parameters.get("ssl_min_protocol_version", "").endswith("1.3"):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
