@@ -226,8 +226,12 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
     def interrupt(self) -> None:
         """Make the current and all later statements fail. Any thread may call this."""
         with suppress(OSError):
-            # Not the method of SSLSocket, which removes the encryption while another thread may be writing.
-            socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
+            if isinstance(self.socket, ssl.SSLSocket):
+                # Its own method removes the encryption while another thread may be writing.
+                # SocketType is its base class under gevent and eventlet too.
+                socket.SocketType.shutdown(self.socket, socket.SHUT_RDWR)
+            else:
+                self.socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the connection. Never raises, which would hide the error that is the reason for closing."""

@@ -3,8 +3,10 @@
 import socket
 import ssl
 import struct
+import subprocess
 import sys
 from contextlib import closing, suppress
+from importlib.util import find_spec
 from urllib.parse import quote
 
 import anyio
@@ -160,6 +162,39 @@ def test_failed_tls_write_does_not_fail_another_connection_of_the_thread(server,
             with pytest.raises((ConnectionError, ssl.SSLError)):
                 broken.run(("SELECT 1",))
         assert healthy.run(("SELECT 1 FROM pg_sleep(0.05)",)) == [[1]]  # only a read that has to wait is affected
+
+
+PATCHED = """
+import ssl, sys
+{before}
+from orbit_net._cluster.postgres.connection import Connector
+from orbit_net._cluster.postgres.settings import PostgresSettings
+{after}
+connector = Connector(PostgresSettings.load(sys.argv[1], {{}}), 30)
+healthy, broken = connector.connect(), connector.connect()
+broken.interrupt()
+try:
+    broken.run(("SELECT 1",))
+except OSError:
+    print("interrupted")
+broken.close()
+print(healthy.run(("SELECT ssl FROM pg_stat_ssl, pg_sleep(0.05) WHERE pid = pg_backend_pid()",)))
+"""
+PATCHES = {
+    "gevent": "import gevent.monkey; gevent.monkey.patch_all()",
+    "eventlet": "import eventlet; eventlet.monkey_patch()",
+}
+
+
+@pytest.mark.parametrize(("when", "mode"), [("before", "require"), ("after", "require"), ("before", "disable")])
+@pytest.mark.parametrize("library", PATCHES)
+def test_connections_work_and_can_be_interrupted_after_monkey_patching(server, library, when, mode):
+    if find_spec(library) is None:
+        pytest.skip(f"not applicable: {library} is not installed")
+    program = PATCHED.format_map({"before": "", "after": "", when: PATCHES[library]})
+    command = [sys.executable, "-c", program, f"{base(server)} sslmode={mode}"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert result.stdout == f"interrupted\n[[{mode == 'require'}]]\n", result.stderr
 
 
 def test_runtime_error_of_pypys_failed_tls_write_is_a_connection_error(server, monkeypatch):
