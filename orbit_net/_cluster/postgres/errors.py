@@ -38,6 +38,8 @@ _PERMANENT_TEXTS: Final = (
 """Such causes on a program's own connection, where psycopg has no code for a failure to connect."""
 _NETWORK_ERRORS: Final = ("OperationalError", "InterfaceError")
 """The names that PEP 249 gives to the classes of a driver's own errors."""
+_END_OF_STREAM: Final = "network error"
+"""pg8000's text for a connection that the server has closed."""
 
 
 def _unwrapped(error: BaseException) -> BaseException:
@@ -82,8 +84,10 @@ def describe(error: BaseException) -> tuple[type[StorageError], str]:
         is_rejected_by_pooler = code == "08P01" and any(part in text for part in _PERMANENT_IN_POOLER)
         return Unusable if code.startswith(_PERMANENT) or is_rejected_by_pooler else StorageError, text
     cause = error.__cause__ or error
+    if isinstance(cause, ssl.SSLError) and "unknown ca" in str(cause):
+        return StorageError, f"the server does not trust the CA of the client certificate (sslcert): {cause}"
     kind = Unusable if isinstance(cause, (Unusable, ssl.SSLCertVerificationError)) else StorageError
-    return kind, "closed by the server" if str(cause) == "network error" else str(cause) or type(cause).__name__
+    return kind, "closed by the server" if str(cause) == _END_OF_STREAM else str(cause) or type(cause).__name__
 
 
 def cause_of(error: BaseException) -> str:
@@ -97,6 +101,8 @@ def cause_of(error: BaseException) -> str:
         return error.strerror
     if error.__cause__ is not None:
         return cause_of(error.__cause__)
+    if str(error) == _END_OF_STREAM:
+        return "closed by the server"
     if str(error).startswith(("connection failed:", "connection timeout", "consuming input failed:")):
         return str(error).partition("\n")[0]  # psycopg has parsed the string, and resolved its host
     if str(error).startswith(('missing "="', "invalid connection option", "invalid URI")):

@@ -132,6 +132,12 @@ def tls_context(parameters: Mapping[str, str]) -> ssl.SSLContext:
 
     mode = parameters["sslmode"]
     loading = ca = None if mode in ("allow", "prefer") else file("sslrootcert", "root.crt")
+
+    def password() -> str:
+        nonlocal loading
+        loading = f"{loading}, which is encrypted and needs the right sslpassword"
+        return parameters.get("sslpassword", "")
+
     try:
         if ca or mode.startswith("verify"):
             context = ssl.create_default_context(cafile=None if ca == "system" else ca)
@@ -152,7 +158,7 @@ def tls_context(parameters: Mapping[str, str]) -> ssl.SSLContext:
             key = parameters.get("sslkey") if has_key else file("sslkey", "postgresql.key")
             loading = f"{certificate} and {key or 'its key'}"
             # With a password function, OpenSSL fails on an encrypted key instead of prompting.
-            context.load_cert_chain(certificate, key, password=lambda: parameters.get("sslpassword", ""))
+            context.load_cert_chain(certificate, key, password=password)
     except (OSError, ValueError) as error:
         raise Unusable(f"cannot load the TLS files ({loading}): {error}") from None
     context.set_alpn_protocols(["postgresql"])

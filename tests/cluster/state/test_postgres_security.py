@@ -11,8 +11,10 @@ from urllib.parse import quote
 
 import anyio
 import pytest
+from pg8000.dbapi import Connection, InterfaceError
 
 from orbit_net._cluster.postgres.connection import Connector, PostgresConnection
+from orbit_net._cluster.postgres.errors import cause_of
 from orbit_net._cluster.postgres.settings import PostgresSettings
 from orbit_net._cluster.state.backend import Unusable
 from orbit_net.errors import StorageError
@@ -111,7 +113,7 @@ async def test_connection_settings_negotiate_the_same_tls_version_as_psql(server
         ("sslmode=require user=client-1", "requires a valid client certificate"),
         (
             "sslmode=require user=client-1 sslcert={0}/encrypted.crt sslkey={0}/encrypted.key sslpassword=x",
-            "encrypted.key",
+            "encrypted.key, which is encrypted and needs the right sslpassword",
         ),
         ("sslmode=disable user=tls_only", "pg_hba.conf rejects"),
         ("channel_binding=require sslmode=disable", "channel_binding=require.*without TLS"),
@@ -135,6 +137,18 @@ async def test_client_certificate_must_be_from_the_servers_ca_and_may_contain_it
         await connect(f"{text}/both.pem sslcertmode=disable")
     with pytest.raises(StorageError, match=r"connection to .* failed"):
         await connect(f"{text}/stranger.crt sslkey={files}/stranger.key")
+    with pytest.raises(StorageError, match="does not trust the CA of the client certificate"):
+        # Under TLS 1.3 the alert follows the handshake, and a write may fail first.
+        await connect(f"{text}/stranger.crt sslkey={files}/stranger.key ssl_max_protocol_version=TLSv1.2")
+
+
+def test_cause_of_a_connection_that_the_server_has_closed_is_named():
+    connected, peer = socket.socketpair()
+    with connected, peer:
+        peer.shutdown(socket.SHUT_WR)
+        with pytest.raises(InterfaceError) as raised:
+            Connection("orbit", sock=connected, ssl_context=False)
+    assert cause_of(raised.value) == "closed by the server"
 
 
 async def test_statement_is_cancelled_over_tls_and_its_connection_stays_usable(server):
