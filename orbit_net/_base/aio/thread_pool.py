@@ -8,15 +8,16 @@ from __future__ import annotations
 
 from contextlib import suppress
 from contextvars import copy_context
-from queue import SimpleQueue
 from threading import Thread
 from time import monotonic
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from orbit_net._base.aio.backend import current_backend, loop_caller
+from orbit_net._base.aio.green import new_queue
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from queue import SimpleQueue
 
     from orbit_net._base.aio.backend import Wakeup
 
@@ -76,7 +77,7 @@ class ThreadPool:
     def __init__(self, name: str, size: int) -> None:
         self._name = name
         self._size = size
-        self._jobs: SimpleQueue[Job[object] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[Job[object] | None] = new_queue()
         self._threads: list[Thread] = []
         self._unfinished = 0
         self.is_closed = False

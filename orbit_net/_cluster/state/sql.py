@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
-from queue import Empty, SimpleQueue
+from queue import Empty
 from threading import Event, Lock
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import anyio
 
+from orbit_net._base.aio.green import new_queue
 from orbit_net._base.aio.threads import run_limited
 from orbit_net._cluster.state.backend import PAGE, Locked, Rejected, rejection
 from orbit_net._cluster.state.store import CommitFailed, CommitUnknown, Due, Record
@@ -17,6 +18,7 @@ from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+    from queue import SimpleQueue
 
     from orbit_net._cluster.state.backend import Commit, Outcome
     from orbit_net._cluster.state.store import Write
@@ -107,7 +109,7 @@ class _Pool:
         self._connect = connect
         self._timeout = timeout
         self._limiter = anyio.CapacityLimiter(size)
-        self._permits: SimpleQueue[None] = SimpleQueue()
+        self._permits: SimpleQueue[None] = new_queue()
         """One for each connection. A thread keeps its permit after a timeout, but not always its limiter token."""
         for _ in range(size):
             self._permits.put(None)

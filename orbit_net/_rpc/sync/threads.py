@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import asyncio_module, attach_asyncio, detach_asyncio, running_loop
+from orbit_net._base.aio.green import has_green_threads
 from orbit_net._base.aio.threads import green_loops, has_own_executor, run_lookup
 from orbit_net._base.aio.user_errors import is_from_signal_handler
 from orbit_net._base.fork import notice_fork
@@ -41,13 +42,6 @@ _POLL: Final = 0.002
 _MAX_WORKERS: Final = 32
 
 
-def _is_patched() -> bool:
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    return bool(
-        (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread"))
-    )
-
-
 def is_starting() -> bool:
     """Return whether this thread is still in its start-up code, where a finalizer may run while its starter waits."""
     starting = getattr(threading, "_limbo", ())
@@ -62,7 +56,7 @@ class Threads:
     """The kind of threads and locks that the process had when this was created. An event loop keeps to one kind."""
 
     def __init__(self) -> None:
-        self.is_green = _is_patched()
+        self.is_green = has_green_threads()
         """Whether the threads are greenlets."""
         self._start = _thread.start_new_thread
         self._frozen = False
@@ -76,7 +70,7 @@ class Threads:
     @property
     def native(self) -> bool:
         """Whether the process has only native threads, as it had when this was created."""
-        return not (self.is_green or _is_patched())
+        return not (self.is_green or has_green_threads())
 
     def start(self, function: Callable[..., object], *args: Any) -> None:
         """Run ``function(*args)`` in a daemon thread. Raises :class:`RuntimeError` if none can be started."""
@@ -88,7 +82,7 @@ class Threads:
 
     def _run(self, function: Callable[..., object], args: tuple[Any, ...]) -> None:
         function(*args)
-        if _is_patched():
+        if has_green_threads():
             # Patched meanwhile: threading no longer knows this thread, and would raise KeyError at its end.
             self._never.acquire()
 
@@ -117,7 +111,7 @@ class Threads:
 
         Return False on timeout, or once ``unless()`` is true, which is checked a few times per second.
         """
-        polling = not self.is_green and _is_patched()
+        polling = not self.is_green and has_green_threads()
         step, deadline = _POLL if polling else _WAIT_SLICE, time.monotonic() + timeout
         while (step := min(step, deadline - time.monotonic())) > 0 and not unless():
             if lock.acquire(blocking=False) if polling else lock.acquire(timeout=step):
