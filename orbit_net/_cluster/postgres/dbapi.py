@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from threading import Lock
-from typing import Final
+from typing import Any, Final
 from weakref import WeakSet
 
 from pg8000.dbapi import Connection  # type: ignore[import-untyped]
@@ -23,6 +23,11 @@ class DbApiConnection(PostgresConnection, Connection):  # type: ignore[misc]
     """A connection that also has pg8000's cursors."""
 
     handle_COMMAND_COMPLETE = Connection.handle_COMMAND_COMPLETE  # noqa: N815 - it sets a cursor's rowcount
+
+    def execute_simple(self, statement: str) -> Any:
+        """Execute a cursor's statement without parameters. A participant's guard sends one after any failed write."""
+        with self._isolated():
+            return super().execute_simple(statement)
 
 
 class DbApiConnector:

@@ -39,11 +39,11 @@ def isolating_tls_failures() -> Iterator[None]:
     """
     try:
         yield
-    except RuntimeError:  # PyPy 7.3.19 fails to find a text for the entry in the queue
+    except Exception as error:  # the driver wraps an OSError
         _clear_error_queue()
-        raise ConnectionError("the TLS connection is broken") from None
-    except Exception:  # the driver wraps an OSError
-        _clear_error_queue()
+        # PyPy 7.3.19 fails to find a text for the entry in the queue.
+        if isinstance(error, RuntimeError) and "<cdata 'char *' NULL>" in str(error):
+            raise ConnectionError("the TLS connection is broken") from None
         raise
 
 

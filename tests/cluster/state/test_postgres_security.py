@@ -14,6 +14,7 @@ import pytest
 from pg8000.dbapi import Connection, InterfaceError
 
 from orbit_net._cluster.postgres.connection import Connector, PostgresConnection
+from orbit_net._cluster.postgres.dbapi import DbApiConnection
 from orbit_net._cluster.postgres.errors import cause_of
 from orbit_net._cluster.postgres.settings import PostgresSettings
 from orbit_net._cluster.state.backend import Unusable
@@ -176,6 +177,15 @@ def test_failed_tls_write_does_not_fail_another_connection_of_the_thread(server,
             with pytest.raises((ConnectionError, ssl.SSLError)):
                 broken.run(("SELECT 1",))
         assert healthy.run(("SELECT 1 FROM pg_sleep(0.05)",)) == [[1]]  # only a read that has to wait is affected
+
+
+def test_failed_tls_write_of_a_cursor_does_not_fail_another_connection_of_the_thread(server):
+    connector = tls_connector(server, DbApiConnection)
+    with closing(connector.connect()) as healthy, closing(connector.connect()) as broken:
+        broken.interrupt()
+        with pytest.raises((InterfaceError, ConnectionError)):
+            broken.cursor().execute("SELECT 1")
+        assert healthy.run(("SELECT 1 FROM pg_sleep(0.05)",)) == [[1]]
 
 
 PATCHED = """
