@@ -151,24 +151,29 @@ async def test_lock_that_a_thread_takes_on_the_loop_sees_the_cancellation():
     assert events == ["started"]
 
 
+async def assert_cancellation_kills_a_subprocess(folder, rule, **settings):
+    program = f"import time; open('started', 'w').close(); time.sleep({HANG}); open('ended', 'w').close()"
+    opened = []
+
+    async def work():
+        async with await anyio.open_process([sys.executable, "-c", program], cwd=folder) as process:
+            opened.append(process)
+            await process.wait()
+
+    # The program can start before open_process() returns. If that is cancelled, asyncio may not wait for its end.
+    await cancel_when(lambda: opened and (folder / "started").exists(), work, rule, **settings)
+    assert opened[0].returncode not in (None, 0)
+    assert not (folder / "ended").exists()
+
+
 @pytest.mark.slow
 async def test_anyio_rule_kills_a_subprocess(tmp_path):
-    program = f"import time; open('started', 'w').close(); time.sleep({HANG}); open('ended', 'w').close()"
-    await cancel_when(
-        (tmp_path / "started").exists, lambda: anyio.run_process([sys.executable, "-c", program], cwd=tmp_path), "anyio"
-    )
-    assert not (tmp_path / "ended").exists()
+    await assert_cancellation_kills_a_subprocess(tmp_path, "anyio")
 
 
 @pytest.mark.slow
 async def test_default_rule_kills_a_subprocess_at_the_cleanup_timeout(tmp_path):
-    program = f"import time; open('started', 'w').close(); time.sleep({HANG}); open('ended', 'w').close()"
-
-    async def work():
-        await anyio.run_process([sys.executable, "-c", program], cwd=tmp_path)
-
-    await cancel_when((tmp_path / "started").exists, work, "once", cleanup_timeout=0.05)
-    assert not (tmp_path / "ended").exists()
+    await assert_cancellation_kills_a_subprocess(tmp_path, "once", cleanup_timeout=0.05)
 
 
 async def test_node_passes_its_cancellation_keys_to_its_server(tmp_path):
