@@ -58,6 +58,7 @@ EXCEPTION_TEXTS = {
     "_cluster/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
     "_cluster/node/configuration/sources.py": "takes the line number from tomllib's error",
     "_cluster/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
+    "_cluster/postgres/sockets.py": "recognises PyPy's plain RuntimeError for a failed TLS write",
     "_cluster/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
