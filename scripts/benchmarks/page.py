@@ -59,9 +59,9 @@ A *floor* is a cost that no design in pure Python can avoid:
 - **Wide messages** need a step in Python for each field.
 - **One connection** is served by a single thread on each side, so the CPU time of a request limits its rate. The 50,000
   requests a second that the Orbit-RS documentation expects on one connection leave 20 µs for each. CPython needs more.
-  On PyPy with trio, invocations on a stream reach that rate. PyPy needs some seconds of
-  [warm-up](#the-warm-up-of-pypy), and its slowest calls take [longer](#rates-and-latencies-beside-those-of-orbit-rs)
-  than CPython's.
+  Invocations on PyPy with trio need the least, and whether they reach that rate depends on the machine: compare the
+  [measured rates](#rates-and-latencies-beside-those-of-orbit-rs). PyPy needs some seconds of
+  [warm-up](#the-warm-up-of-pypy), and its slowest invocations take longer than CPython's.
 
 Higher rates need [several processes](../grpc/server.md#several-cores), each with its own core and connection. The table
 shows how many cores of the clients/servers 100,000 requests a second keep busy. It is computed from the CPU times of
