@@ -1,26 +1,16 @@
-"""Virtual actors: hosting, routing and invocation. The names of :mod:`orbit_net.messaging`, and the client."""
+"""Virtual actors: host them on a node, and invoke them from any node or client."""
 
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
+from orbit_net._cluster.actors.actor_type import idempotent, reentrant, stored_as
+from orbit_net._cluster.actors.chain import CurrentInvocation, current_invocation
+from orbit_net._cluster.actors.hosting.actor_server import ActorServer
+from orbit_net._cluster.actors.node import ActorNode
+from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
+from orbit_net._cluster.actors.routing.connection_service import Invoke, OrbitConnectionService, current_message
+from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
 from orbit_net._cluster.node.client.cluster_client import ClusterClient, connect
-from orbit_net.messaging import (
-    ActorNode,
-    ActorProxy,
-    ActorRef,
-    ActorServer,
-    ActorSettings,
-    CurrentInvocation,
-    Invoke,
-    Link,
-    LinkSettings,
-    OrbitConnectionService,
-    current_invocation,
-    current_message,
-    idempotent,
-    reentrant,
-    stored_as,
-)
 
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.durable.actor import Actor, transactional
@@ -39,7 +29,6 @@ __all__ = [
     "ClusterClient",
     "CurrentInvocation",
     "Invoke",
-    "Link",
     "LinkSettings",
     "OrbitConnectionService",
     "connect",

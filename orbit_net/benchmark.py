@@ -18,5 +18,3 @@ __all__ = [
     "StreamLimits",
     "Timeline",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

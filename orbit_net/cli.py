@@ -6,7 +6,5 @@ from orbit_net._tools.cli import main
 
 __all__ = ["main"]
 
-__path__: list[str] = []  # so that Python looks for moved submodules
-
 if __name__ == "__main__":
     sys.exit(main())

@@ -39,5 +39,3 @@ __all__ = [
     "by_tags",
     "choose",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

@@ -12,5 +12,3 @@ else:
     __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._cluster.node.health_service": ["OrbitHealthService"]})
 
 __all__ = ["OVERALL", "GrpcHealthService", "HealthRegistry", "OrbitHealthService", "ServingStatus"]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

@@ -26,6 +26,6 @@ and may replace it, and ``on_end`` gets the status, once. Sent messages pass the
 messages and the status pass them in reverse order.
 """
 
-from orbit_net._rpc.interceptor import Call, Hooked, Hooks, Interceptor, compose
+from orbit_net._rpc.interceptor import Call, Hooked, Hooks, Interceptor
 
-__all__ = ["Call", "Hooked", "Hooks", "Interceptor", "compose"]
+__all__ = ["Call", "Hooked", "Hooks", "Interceptor"]

@@ -20,5 +20,3 @@ __all__ = [
     "Validation",
     "current_identity",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

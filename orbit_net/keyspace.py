@@ -6,5 +6,3 @@ from orbit_net._cluster.keyspace.core.keyspace import Keyspace, KeyspaceObserver
 from orbit_net._cluster.keyspace.server import KeyspaceServer
 
 __all__ = ["Keyspace", "KeyspaceConfig", "KeyspaceObserver", "KeyspaceServer", "read_backup"]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

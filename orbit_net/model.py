@@ -20,12 +20,9 @@ from orbit_net._cluster.model.convert_message import (
     MessageTargetConverter,
 )
 from orbit_net._cluster.model.info import NodeCapabilities, NodeInfo, NodeStatus
-from orbit_net._cluster.model.key import MAX_KEY, Int32Key, Int64Key, Key, NoKey, StringKey, key_from_text, key_of
+from orbit_net._cluster.model.key import Int32Key, Int64Key, Key, NoKey, StringKey, key_of
 from orbit_net._cluster.model.lease import AddressableLease, NodeLease
 from orbit_net._cluster.model.message import (
-    MAX_CALLERS,
-    MAX_DECLINED,
-    MAX_HOPS,
     Content,
     Failure,
     InfoRequest,
@@ -39,16 +36,11 @@ from orbit_net._cluster.model.message import (
     RoutedUnicast,
     Target,
     Unicast,
-    context_of,
 )
 from orbit_net._cluster.model.node import NodeId
 from orbit_net._cluster.model.reference import AddressableReference, NamespacedAddressableReference
 
 __all__ = [
-    "MAX_CALLERS",
-    "MAX_DECLINED",
-    "MAX_HOPS",
-    "MAX_KEY",
     "AddressableLease",
     "AddressableLeaseConverter",
     "AddressableReference",
@@ -90,9 +82,5 @@ __all__ = [
     "Target",
     "TimestampConverter",
     "Unicast",
-    "context_of",
-    "key_from_text",
     "key_of",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

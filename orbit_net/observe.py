@@ -31,7 +31,6 @@ if TYPE_CHECKING:
         RetryScheduled,
     )
     from orbit_net._base.observe.connections import (
-        BreakerMoved,
         BreakerStateChanged,
         CallQueued,
         ConnectionDrained,
@@ -40,8 +39,6 @@ if TYPE_CHECKING:
         ConnectionRefused,
         OutlierEjected,
         OutlierEjectionSkipped,
-        OutlierReturned,
-        OutlierSpared,
         OutlierUnejected,
         PoolConnectionClosed,
         PoolConnectionOpened,
@@ -55,10 +52,8 @@ if TYPE_CHECKING:
         LookupStarted,
         NodeChanged,
         OwnerChanged,
-        SearchEnded,
-        SearchStarted,
     )
-    from orbit_net._base.observe.event import Event, Occurrence
+    from orbit_net._base.observe.event import Event
     from orbit_net._base.observe.observation import Observation, Observer, observe
     from orbit_net._base.observe.raft import (
         ApplyLag,
@@ -100,7 +95,6 @@ else:
                 "RetryScheduled",
             ],
             "orbit_net._base.observe.connections": [
-                "BreakerMoved",
                 "BreakerStateChanged",
                 "CallQueued",
                 "ConnectionDrained",
@@ -109,8 +103,6 @@ else:
                 "ConnectionRefused",
                 "OutlierEjected",
                 "OutlierEjectionSkipped",
-                "OutlierReturned",
-                "OutlierSpared",
                 "OutlierUnejected",
                 "PoolConnectionClosed",
                 "PoolConnectionOpened",
@@ -124,11 +116,9 @@ else:
                 "LookupStarted",
                 "NodeChanged",
                 "OwnerChanged",
-                "SearchEnded",
-                "SearchStarted",
             ],
             "orbit_net._base.observe.observation": ["Observation", "Observer", "observe"],
-            "orbit_net._base.observe.event": ["Event", "Occurrence"],
+            "orbit_net._base.observe.event": ["Event"],
             "orbit_net._base.observe.raft": [
                 "ApplyLag",
                 "EntryPhase",
@@ -149,7 +139,6 @@ __all__ = [
     "ApplyLag",
     "AttemptEnded",
     "AttemptStarted",
-    "BreakerMoved",
     "BreakerStateChanged",
     "CallEnded",
     "CallQueued",
@@ -173,11 +162,8 @@ __all__ = [
     "NodeChecked",
     "Observation",
     "Observer",
-    "Occurrence",
     "OutlierEjected",
     "OutlierEjectionSkipped",
-    "OutlierReturned",
-    "OutlierSpared",
     "OutlierUnejected",
     "OwnerChanged",
     "PickDelayed",
@@ -191,8 +177,6 @@ __all__ = [
     "ReminderFired",
     "RetryScheduled",
     "SaveEnded",
-    "SearchEnded",
-    "SearchStarted",
     "ServerLoad",
     "SnapshotInstalled",
     "SnapshotTaken",
@@ -202,5 +186,3 @@ __all__ = [
     "WeightsUpdated",
     "observe",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

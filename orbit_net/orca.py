@@ -1,5 +1,5 @@
-"""ORCA load reports, by which clients balance calls (gRFC A51). The same names as :mod:`orbit_net.load`."""
+"""ORCA load reports, by which clients balance calls (gRFC A51)."""
 
-from orbit_net.load import LoadMetrics, LoadReporting, OrcaService, Rate
+from orbit_net._rpc.services.orca import LoadMetrics, LoadReporting, OrcaService, Rate
 
 __all__ = ["LoadMetrics", "LoadReporting", "OrcaService", "Rate"]

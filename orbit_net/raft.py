@@ -40,8 +40,6 @@ from orbit_net._cluster.raft.core.messages import (
 if TYPE_CHECKING:
     from orbit_net._cluster.raft.applying.waiters import Applied
     from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.core.log import RaftLog
-    from orbit_net._cluster.raft.core.raft import RaftCore
     from orbit_net._cluster.raft.key_value.copy_on_write import CopyOnWriteDict
     from orbit_net._cluster.raft.key_value.store import KeyValueStore, ReplicatedKeyValue
     from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport
@@ -56,8 +54,6 @@ else:
         {
             "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
             "orbit_net._cluster.raft.key_value.copy_on_write": ["CopyOnWriteDict"],
-            "orbit_net._cluster.raft.core.log": ["RaftLog"],
-            "orbit_net._cluster.raft.core.raft": ["RaftCore"],
             "orbit_net._cluster.raft.sending.grpc_transport": ["GrpcRaftTransport"],
             "orbit_net._cluster.raft.key_value.store": ["KeyValueStore", "ReplicatedKeyValue"],
             "orbit_net._cluster.raft.service": ["RaftService", "start_raft_server"],
@@ -94,9 +90,7 @@ __all__ = [
     "RaftCommand",
     "RaftConfig",
     "RaftConsensus",
-    "RaftCore",
     "RaftEventHandler",
-    "RaftLog",
     "RaftService",
     "RaftTransport",
     "ReadState",
@@ -116,5 +110,3 @@ __all__ = [
     "encode_command",
     "start_raft_server",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

@@ -3,5 +3,3 @@
 from orbit_net._rpc.services.reflection.service import Reflection
 
 __all__ = ["Reflection"]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

@@ -6,7 +6,7 @@ from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.client.blocking_client import ClusterClient, connect
-    from orbit_net._rpc.client.stub import CallFacts, CallInfo
+    from orbit_net._rpc.client.stub import CallInfo
     from orbit_net._rpc.sync.any_stub import blocking
     from orbit_net._rpc.sync.channel import Channel
     from orbit_net._rpc.sync.client_stream import ClientStream
@@ -19,7 +19,7 @@ else:
         __name__,
         {
             "orbit_net._cluster.node.client.blocking_client": ["ClusterClient", "connect"],
-            "orbit_net._rpc.client.stub": ["CallFacts", "CallInfo"],
+            "orbit_net._rpc.client.stub": ["CallInfo"],
             "orbit_net._rpc.sync.any_stub": ["blocking"],
             "orbit_net._rpc.sync.channel": ["Channel"],
             "orbit_net._rpc.sync.client_stream": ["ClientStream"],
@@ -31,7 +31,6 @@ else:
     )
 
 __all__ = [
-    "CallFacts",
     "CallInfo",
     "Channel",
     "ClientStream",
@@ -43,5 +42,3 @@ __all__ = [
     "connect",
     "with_call",
 ]
-
-__path__: list[str] = []  # so that Python looks for moved submodules

@@ -25,10 +25,7 @@ try:
     from orbit_net.compiler.importer import load_protos
     from orbit_net.compiler.output import (
         changed_files,
-        differences,
         files_losing_messages,
-        leftovers,
-        losses,
         stale_files,
         write,
     )
@@ -40,12 +37,9 @@ __all__ = [
     "CompileError",
     "changed_files",
     "compile_protos",
-    "differences",
     "files_losing_messages",
     "generate",
-    "leftovers",
     "load_protos",
-    "losses",
     "stale_files",
     "write",
 ]

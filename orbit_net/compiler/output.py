@@ -16,7 +16,7 @@ from orbit_net.compiler.sources.inputs import files_below
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
-__all__ = ["differences", "leftovers", "losses", "write"]
+__all__ = ["changed_files", "files_losing_messages", "stale_files", "write"]
 
 _PACKAGE = "__init__.py"
 _POOL = "message_pool.py"
@@ -147,8 +147,3 @@ def _remove_empty(folder: Path, top: Path) -> None:
     while folder != top and {path.name for path in folder.iterdir()} <= {"__pycache__", "py.typed"}:
         shutil.rmtree(folder)
         folder = folder.parent
-
-
-differences = changed_files
-leftovers = stale_files
-losses = files_losing_messages

@@ -20,11 +20,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.aio.backend import LoneSignal
 from orbit_net._base.aio.user_errors import is_from_signal_handler
+from orbit_net._rpc.client.config.method_table import RawPath
 from orbit_net._rpc.client.retry.attempt_timeout import DEADLINE_MESSAGE
 from orbit_net._rpc.codec.codec import deserializer_steps, run_deserializer, run_serializer
 from orbit_net._rpc.codec.meter import SMALL
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net.client import RawMetadata, RawPath, detached
+from orbit_net.client import RawMetadata, detached
 from orbit_net.errors import MetadataError, OrbitError, RpcError
 from orbit_net.grpcio._common import CODE_OF, ENCODING_OF, decode, to_native
 from orbit_net.grpcio._credentials import providers_of

@@ -35,6 +35,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from h2.errors import ErrorCodes
 
+from orbit_net._base.status_codes import STATUS_BY_TEXT
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.client.lifecycle import _ABORTED
 from orbit_net._rpc.client.response import outcome_of
@@ -53,7 +54,6 @@ from orbit_net.errors import (
     RpcError,
 )
 from orbit_net.grpclib._connecting import system_error
-from orbit_net.status import STATUS_BY_TEXT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

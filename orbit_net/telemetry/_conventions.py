@@ -16,8 +16,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_target
+from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import without_credentials
 from orbit_net.status import Status
 
 if TYPE_CHECKING:

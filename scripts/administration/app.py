@@ -45,7 +45,7 @@ def book(account):
 
 def equip(node):
     node.register(Clerk, factory=lambda reference: Clerk(node))
-    node.take_part("Book", Book())
+    node.register_participant("Book", Book())
     return node
 
 

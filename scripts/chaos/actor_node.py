@@ -19,9 +19,9 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 from clusters.json_codec import JsonCodec
 
 from chaos.json_calls import JsonService, JsonStub, control_address, json_channel
+from orbit_net.actors import ActorNode, current_invocation
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import InvocationFailed, OrbitError
-from orbit_net.messaging import ActorNode, current_invocation
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server, ServerSettings
 

@@ -96,7 +96,7 @@ async def clock_set(trial: Trial) -> Outcome:
     """The clock of a coordinator is a year ahead for three transactions, and right again."""
     ends: Counter[str] = Counter()
     async with WrongClocks(3, trial.directory, trial.backend, accounts=6) as cluster:
-        coordinator = cluster.stubs["a"].having(wait_for_ready=True)
+        coordinator = cluster.stubs["a"].with_options(wait_for_ready=True)
 
         async def transfer(times: int) -> None:
             for _ in range(times):

@@ -15,9 +15,9 @@ from .sections import sections
 GROUPS = {
     "Calls": (
         *("client", "server", "sync", "errors", "status", "details", "interceptor", "interceptors", "codec"),
-        *("message", "protobuf", "health", "reflection", "channelz", "orca", "load", "frameworks", "testing"),
+        *("message", "protobuf", "health", "reflection", "channelz", "orca", "frameworks", "testing"),
     ),
-    "Clusters": ("node", "model", "directory", "actors", "messaging", "transactions", "raft", "keyspace", "security"),
+    "Clusters": ("node", "model", "directory", "actors", "transactions", "raft", "keyspace", "security"),
     "Observing": ("observe", "telemetry", "telemetry.prometheus", "telemetry.opentelemetry", "telemetry.logging"),
     "Tools": ("benchmark", "compiler"),
     "Transport and protocols": ("net", "proto"),

@@ -13,10 +13,10 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.filter import LOGGERS, PrintableRecords
+from orbit_net.actors import ActorNode
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed, OrbitError, RpcError
 from orbit_net.interceptors import CallLogging
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server, ServerSettings
 from orbit_net.testing import ChannelFor, MemoryNetwork

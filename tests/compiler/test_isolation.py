@@ -13,7 +13,7 @@ from google.protobuf.compiler.plugin_pb2 import CodeGeneratorRequest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_net.cli import main
-from orbit_net.compiler import CompileError, differences, generate, write
+from orbit_net.compiler import CompileError, changed_files, generate, write
 from orbit_net.compiler.marker import MARK
 
 PROTO = 'syntax = "proto3"; package a; message M { string x = 1; } service S { rpc Get(M) returns (M); }'
@@ -82,7 +82,7 @@ OUTSIDE = ["../x.py", "a/../../x.py", "/tmp/x.py", "away/x.py", "away/deep/x.py"
 @pytest.mark.parametrize("name", OUTSIDE)
 def test_output_path_that_escapes_the_output_folder_is_rejected(out: Path, name: str) -> None:
     before = sorted(out.parent.rglob("*"))
-    for action in (write, differences):
+    for action in (write, changed_files):
         with pytest.raises(CompileError, match="outside"):
             action({"fine.py": "x", name: "x"}, out)
     assert sorted(out.parent.rglob("*")) == before

@@ -74,7 +74,7 @@ async def connections(caplog):
         await network.cut()
         with pytest.raises(NetworkError):
             await stub.unary(b"x")
-        tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
+        tasks.start_soon(stub.with_options(wait_for_ready=True).unary, b"x")
         await until(lambda: found(caplog, "connection failed"))
         network.down.clear()
 

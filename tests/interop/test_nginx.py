@@ -126,7 +126,7 @@ async def test_no_call_through_nginx_fails_while_its_backends_drain_in_turn(keep
 async def drain_in_turn(channel, places, nginx):
     """Call all the time while the servers are replaced; any call that fails fails the test."""
     stub, answered = EchoStub(channel), 0
-    assert await stub.having(wait_for_ready=True).unary(b"x") == b"x"
+    assert await stub.with_options(wait_for_ready=True).unary(b"x") == b"x"
 
     async def caller():
         nonlocal answered

@@ -11,11 +11,11 @@ from grpclib.const import Status
 
 from orbit_net._cluster.auth.node_token import NodeToken
 from orbit_net._rpc.http2 import ServerKeepaliveSettings
+from orbit_net.actors import ActorNode, LinkSettings, OrbitConnectionService
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed, NotLeader, ProposalDropped, RpcError
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
-from orbit_net.messaging import ActorNode, LinkSettings, OrbitConnectionService
 from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo
 from orbit_net.observe import MessageReceived, MessageSent, observe
 from orbit_net.proto.orbit.shared import (

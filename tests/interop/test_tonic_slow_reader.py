@@ -10,12 +10,12 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode
 from orbit_net.client import Channel
 from orbit_net.compiler import load_protos
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import RpcError
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.proto.orbit.shared import InvocationRequestProto, MessageContentProto, MessageProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub

@@ -22,10 +22,10 @@ from functools import cache
 from itertools import pairwise
 
 import pytest
+from support.previous_release import ACCEPTED
 
 import orbit_net
 from support.changes import PROGRAMS, claims, outputs, without_program
-from support.previous_release import ACCEPTED
 from support.releases import COMMITS, ROOT, changelog_entries, changelog_sections, check_out
 from support.timeouts import HANG
 

@@ -17,12 +17,12 @@ from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 
+import orbit_net.messaging
 import pytest
+from orbit_net._base.moved import MOVES
 from website.reference import public
 
 import orbit_net.client
-import orbit_net.messaging
-from orbit_net._base.moved import MOVES
 from orbit_net._base.public import is_value
 from orbit_net.actors import Actor, ActorServer
 from orbit_net.client import Channel

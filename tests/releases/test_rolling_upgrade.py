@@ -11,8 +11,8 @@ from administration.cluster import Cluster
 from administration.ledger import Ledger
 
 import orbit_net
+from orbit_net.actors import ActorNode
 from orbit_net.directory import EtcdClient, EtcdNodeResolver
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import PutRequest, RequestOp, TxnRequest
 from support.releases import check_out

@@ -11,7 +11,7 @@ from importlib import import_module
 from inspect import Parameter
 
 from orbit_net._base import deprecation
-from orbit_net.node import ConfigurationMistakes, NodeConfig
+from orbit_net.node import ConfigValidationError, NodeConfig
 from support.api_surface import (
     CALLABLE_KINDS,
     flags_in,
@@ -211,7 +211,7 @@ def _wording_if_unknown(name, load):
 def _errors(load, name):
     try:
         load(name)
-    except ConfigurationMistakes as error:
+    except ConfigValidationError as error:
         return str(error).splitlines()
     return []
 

@@ -57,5 +57,5 @@ def new_node(config):
     node = OrbitNode(config)
     node.register(Counter)
     node.register(Teller, factory=lambda reference: Teller(node))
-    node.take_part("Purse", Purse())
+    node.register_participant("Purse", Purse())
     return node

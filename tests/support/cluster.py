@@ -5,10 +5,10 @@ from typing import ClassVar
 
 import anyio
 
+from orbit_net.actors import ActorNode, LinkSettings, idempotent
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed
-from orbit_net.messaging import ActorNode, LinkSettings, idempotent
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import anyio
 
+from orbit_net.actors import ActorNode
 from orbit_net.directory import EtcdNodeResolver
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from support.etcd_server import FAST

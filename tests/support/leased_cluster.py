@@ -6,10 +6,10 @@ from unittest.mock import patch
 import anyio
 
 from orbit_net._cluster.directory.etcd import membership, ownership
+from orbit_net.actors import ActorNode, LinkSettings, current_invocation
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import OrbitError
-from orbit_net.messaging import ActorNode, LinkSettings, current_invocation
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork, virtual_time

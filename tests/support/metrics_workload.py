@@ -23,9 +23,9 @@ from orbit_net.client import (
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.interceptors import ConcurrencyLimit
-from orbit_net.load import LoadMetrics, OrcaService
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.orca import LoadMetrics, OrcaService
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork

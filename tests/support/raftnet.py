@@ -2,7 +2,9 @@
 
 from random import Random
 
-from orbit_net.raft import CoreConfig, HardState, InstallSnapshot, Membership, RaftCore, RaftLog, Role, Snapshot
+from orbit_net._cluster.raft.core.log import RaftLog
+from orbit_net._cluster.raft.core.raft import RaftCore
+from orbit_net.raft import CoreConfig, HardState, InstallSnapshot, Membership, Role, Snapshot
 
 CONFIG = CoreConfig(election_ticks=10, election_spread=10, heartbeat_ticks=3)
 

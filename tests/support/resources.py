@@ -2,9 +2,9 @@
 
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net.actors import ActorNode, ActorServer
 from orbit_net.client import Channel, ConnectionPool, SubchannelPool
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
-from orbit_net.messaging import ActorNode, ActorServer
 from orbit_net.model import NodeId, NodeInfo
 from orbit_net.raft import GrpcRaftTransport, RaftConsensus
 from orbit_net.server import Server

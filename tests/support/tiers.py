@@ -83,7 +83,6 @@ TRANSPORTS = (
     "cluster/transactions/",
     "docs/test_raft_recipes.py",
     "interop/test_tonic",
-    "releases/test_raft_forwarding.py",
     "rpc/client/load_balancing/test_health_checks.py",
     "rpc/client/test_attempt_timeouts.py",
     "rpc/client/test_cancelled_uploads.py",
@@ -107,8 +106,6 @@ GATE = (
     # The README, and the names, generated code and stored data of every release.
     "docs/test_readme.py",
     "releases/test_actor_records.py",
-    "releases/test_api.py",
-    "releases/test_defaults.py",
     "releases/test_generated_code.py",
     "releases/test_moved_modules.py",
     "releases/test_stored_",

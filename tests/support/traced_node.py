@@ -19,9 +19,9 @@ from grpclib.exceptions import GRPCError
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter, SpanExportResult
 
+from orbit_net.actors import ActorNode
 from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.directory import EtcdNodeResolver
-from orbit_net.messaging import ActorNode
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.raft import (
     CoordinatorAssignment,

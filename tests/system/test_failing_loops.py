@@ -46,9 +46,9 @@ CLASSES = {
     "unary_stream": grpcio.aio.UnaryStreamCall,
     "stream_unary": grpcio.aio.StreamUnaryCall,
     "stream_stream": grpcio.aio.StreamStreamCall,
-    "Link": messaging.Link,
-    "ActorNode": messaging.ActorNode,
-    "ActorRef": messaging.ActorRef,
+    "Link": Link,
+    "ActorNode": actors.ActorNode,
+    "ActorRef": actors.ActorRef,
     "Sender": orbit.GrpcTransactionMessageSender,
     "Coordinator": transactions.TransactionCoordinator,
     "OpenTransaction": transactions.OpenTransaction,
@@ -240,7 +240,7 @@ def directory(way):
 
 @asynccontextmanager
 async def link(way):
-    async with messaging.Link(A, B, TARGET, connector=refuse) as opened:
+    async with Link(A, B, TARGET, connector=refuse) as opened:
         if way == "closed":
             await opened.aclose()
         timeout = 0 if way == "deadline" else 100
@@ -254,7 +254,7 @@ async def link(way):
 
 @asynccontextmanager
 async def actors(way):
-    async with messaging.ActorNode(A, directory(way), connector=refuse) as node:
+    async with actors.ActorNode(A, directory(way), connector=refuse) as node:
         if way == "closed":
             await node.aclose()
         ref = node.ref("Account", "ann", timeout=timeout_for(way))

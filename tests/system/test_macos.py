@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_net._cluster.wal import LocalFiles
-from orbit_net.net import prepare_socket
+from orbit_net._rpc.transport.sockets.socket import prepare_socket
 
 
 @pytest.mark.posix("fcntl")

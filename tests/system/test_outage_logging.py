@@ -11,10 +11,10 @@ from orbit_net._base.log.rate_limit import OUTAGE
 from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role
 from orbit_net._cluster.raft.events.notifications import LeaderChangeLog
 from orbit_net._cluster.raft.sending.peer import RaftPeer
+from orbit_net.actors import LinkSettings
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import OrbitError, TransactionAborted
-from orbit_net.messaging import LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork, virtual_time

@@ -6,7 +6,7 @@ import pytest
 
 from orbit_net.client import FailurePercentage, OutlierDetection, WeightedRoundRobin
 from orbit_net.errors import RpcError
-from orbit_net.load import LoadMetrics, OrcaService
+from orbit_net.orca import LoadMetrics, OrcaService
 from orbit_net.telemetry import Metrics
 from support.fleet import fleet, ready
 from support.metric_values import counted

@@ -5,7 +5,7 @@ import pytest
 
 from orbit_net.client import BackoffPolicy, BreakerPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.errors import RpcError
-from orbit_net.load import LoadMetrics
+from orbit_net.orca import LoadMetrics
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 from orbit_net.telemetry import Metrics
 from orbit_net.testing import MemoryNetwork

@@ -98,7 +98,7 @@ async def test_reconnect_backoff_follows_virtual_time(no_real_time):
         Channel("memory:1", connector=connector, codec=RawCodec(), settings=settings) as channel,
     ):
         with anyio.move_on_after(1_000):
-            await EchoStub(channel).having(wait_for_ready=True).unary(b"x")
+            await EchoStub(channel).with_options(wait_for_ready=True).unary(b"x")
     assert [round(attempt - attempts[0]) for attempt in attempts] == [0, 60, 180, 420, 900]
 
 

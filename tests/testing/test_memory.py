@@ -76,7 +76,7 @@ async def test_memory_network_reconnects_after_a_cut_and_refuses_while_down():
                     await stub.unary(b"z")
                 assert caught.value.status is Status.UNAVAILABLE
                 network.down.clear()
-                assert await stub.having(wait_for_ready=True).unary(b"z") == b"z"
+                assert await stub.with_options(wait_for_ready=True).unary(b"z") == b"z"
             await network.close()
             with pytest.raises(ConnectError):
                 await network.connect("a:1")

@@ -17,7 +17,7 @@ from orbit_net.client import (
     SubchannelPool,
     register_resolver,
 )
-from orbit_net.load import LoadMetrics, LoadReporting, OrcaService
+from orbit_net.orca import LoadMetrics, LoadReporting, OrcaService
 from orbit_net.server import Server, current_call
 
 if TYPE_CHECKING:

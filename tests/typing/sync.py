@@ -22,7 +22,7 @@ def unary(channel: Channel, policy: RetryPolicy) -> None:
     stub.check(HealthCheckRequest(), timeout=timedelta(seconds=1), retry=policy, wait_for_ready=True, hash_key="a")
     stub.check(HealthCheckRequest(), timeout="1 s")  # type: ignore[arg-type]
     stub.check(HealthCheckRequest(), colour="red")  # type: ignore[call-arg]
-    assert_type(stub.having(retry=False), HealthServiceStub)
+    assert_type(stub.with_options(retry=False), HealthServiceStub)
     HealthServiceStub(AsyncChannel("localhost:1"))  # type: ignore[arg-type]
 
 

@@ -174,7 +174,7 @@ class PoolConnectionClosed(Event):
 @set_module("orbit_net.observe")
 @event
 class ServerLoad(Event):
-    """A server's :class:`~orbit_net.load.LoadMetrics` measured its load.
+    """A server's :class:`~orbit_net.orca.LoadMetrics` measured its load.
 
     Utilizations are fractions, where 1 is full use. Unknown ones are 0.
     """
@@ -199,8 +199,3 @@ class CallQueued(Event):
     method: str
     seconds: float
     shed: bool
-
-
-BreakerMoved = BreakerStateChanged
-OutlierSpared = OutlierEjectionSkipped
-OutlierReturned = OutlierUnejected

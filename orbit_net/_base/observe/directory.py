@@ -63,7 +63,3 @@ class LookupEnded(Event):
     reference: Any
     seconds: float
     outcome: str
-
-
-SearchEnded = LookupEnded
-SearchStarted = LookupStarted

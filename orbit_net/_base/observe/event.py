@@ -30,6 +30,3 @@ def event(kind: type[Kind]) -> type[Kind]:
     It is not frozen at run time, which would make creating events several times slower.
     """
     return dataclass(slots=True)(kind)
-
-
-Occurrence = Event

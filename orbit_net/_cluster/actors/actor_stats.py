@@ -22,7 +22,7 @@ from orbit_net._base.observe.actors import (
 )
 from orbit_net._base.observe.directory import LookupEnded, LookupStarted, search_numbers
 from orbit_net._base.observe.topics import observed
-from orbit_net.model import context_of
+from orbit_net._cluster.model.message import context_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

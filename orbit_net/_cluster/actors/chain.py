@@ -28,9 +28,9 @@ import anyio
 
 from orbit_net._base.public import set_module
 from orbit_net._cluster.directory.incarnation import key_of_claim
+from orbit_net._cluster.model.message import MAX_CALLERS
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net.errors import ConfigurationError
-from orbit_net.model import MAX_CALLERS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -132,7 +132,7 @@ def free() -> Iterator[None]:
         calling.reset(token)
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 class CurrentInvocation:
     """The context of the running actor. It is the same in its hooks and in tasks that its methods start.
 

@@ -90,7 +90,7 @@ class ActorParts:
         return self.registry
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 class ActorNode(Openable):
     """Hosts actors, and invokes actors on any node of the cluster.
 

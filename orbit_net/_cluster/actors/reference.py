@@ -28,7 +28,7 @@ class Sender(Protocol):
         """Run an invocation and return its result as JSON."""
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 class ActorRef:
     """A lightweight handle that invokes one actor by method name. Get one from :meth:`ActorNode.ref`.
 
@@ -111,7 +111,7 @@ def arguments_text(method: str, given: Any) -> str:
         raise ConfigurationError(f"the arguments of {method} cannot be written as JSON: {error}") from error
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 class ActorProxy:
     """A proxy whose methods invoke the same methods of a remote actor. Get one from :meth:`ActorNode.proxy`."""
 

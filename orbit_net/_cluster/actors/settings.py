@@ -17,9 +17,9 @@ from orbit_net._base.validation import (
     settle,
     wholes,
 )
+from orbit_net._cluster.auth.cluster_security import tls_of
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net.client import BackoffPolicy, ChannelSettings
-from orbit_net.security import tls_of
 
 if TYPE_CHECKING:
     from orbit_net.model import NodeId
@@ -36,7 +36,7 @@ _OVERHEAD: Final = 65_536
 """Bytes allowed per message in addition to the result, for node IDs."""
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActorSettings:
     """Limits and timeouts of a node's actors. Times are seconds or :class:`~datetime.timedelta`.
@@ -72,7 +72,7 @@ class ActorSettings:
         wholes(self, "max_actors", "max_mailbox")
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSettings:
     """Timeouts and limits of actor invocations between nodes. Times are seconds or :class:`~datetime.timedelta`.

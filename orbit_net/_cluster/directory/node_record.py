@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from orbit_net._base.log.escape import quoted
+from orbit_net._rpc.transport.sockets.address import parse_address
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeInfo, NodeInfoConverter
-from orbit_net.net import TcpAddress, parse_address
+from orbit_net.net import TcpAddress
 from orbit_net.proto.orbit.shared import NodeInfoProto
 
 _CODEC: Final = Codec()

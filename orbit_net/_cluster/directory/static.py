@@ -38,7 +38,7 @@ class StaticNodeResolver:
     """An actor directory that places actors by hashing over a fixed list of nodes, without any shared state.
 
     A node that shuts down gracefully notifies the others directly, and its actors move to them. Each
-    :class:`~orbit_net.messaging.ActorNode` then polls that node to detect its return. The actors of a *crashed* node do
+    :class:`~orbit_net.actors.ActorNode` then polls that node to detect its return. The actors of a *crashed* node do
     not move, because a list cannot detect crashes. For that, use the etcd directory, or list nodes with a ``lease``:
     such a node counts as stopped from its expiry until :meth:`add` lists it with a new one.
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._cluster.actors.node import ActorNode
+from orbit_net._cluster.actors.settings import LinkSettings
 from orbit_net._cluster.directory.etcd.resolver import prefer_hosts
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
 from orbit_net._cluster.node.members import Members
@@ -18,7 +20,6 @@ from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import ChannelSettings
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import ConfigurationError
-from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.net import parse_target
 from orbit_net.server import ServerSettings

@@ -8,6 +8,7 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.model.frozen import LONG_LIST, builder, list_builder
+from orbit_net._cluster.model.message import context_of
 from orbit_net._cluster.raft.core.messages import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -30,7 +31,7 @@ from orbit_net._cluster.raft.storage.encoding import (
 )
 from orbit_net._rpc.codec.generators.lists import new_messages
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
-from orbit_net.model import NodeId, context_of
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import (
     AppendEntriesRequestProto,
     AppendEntriesResponseProto,

@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
+from orbit_net._cluster.auth.cluster_security import tls_of
 from orbit_net._cluster.model.frozen import replacer
 from orbit_net._cluster.raft.consensus import RaftConsensus
 from orbit_net._cluster.raft.convert import (
@@ -37,7 +38,6 @@ from orbit_net._rpc.server.call import end_last
 from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
-from orbit_net.security import tls_of
 from orbit_net.server import Server, ServerSettings, current_call
 
 if TYPE_CHECKING:

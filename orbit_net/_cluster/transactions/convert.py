@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.model.convert import built, number_of, required
+from orbit_net._cluster.model.message import context_of
 from orbit_net._cluster.transactions.core.messages import (
     Abort,
     Acknowledge,
@@ -41,7 +42,7 @@ from orbit_net._cluster.transactions.core.messages import (
 from orbit_net._cluster.transactions.core.refusals import is_outage, outage_vote
 from orbit_net._cluster.transactions.transaction_id import TransactionId, name_of, reference_of
 from orbit_net.errors import ConfigurationError, DecodeError
-from orbit_net.model import AddressableReference, NodeId, context_of
+from orbit_net.model import AddressableReference, NodeId
 from orbit_net.proto.orbit.transactions import (
     AbortMessage,
     AckMessage,

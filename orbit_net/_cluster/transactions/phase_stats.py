@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.observe.transactions import TransactionPhase
+from orbit_net._cluster.model.message import context_of
 from orbit_net._cluster.transactions.core.history import ParticipantState
 from orbit_net._cluster.transactions.core.messages import Acknowledge, Commit, Prepare, Vote, VoteKind
 from orbit_net._cluster.transactions.transaction_id import as_text
-from orbit_net.model import context_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

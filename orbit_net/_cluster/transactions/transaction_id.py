@@ -17,10 +17,11 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._cluster.model.frozen import LONG_LIST
+from orbit_net._cluster.model.key import key_from_text
 from orbit_net._cluster.model.known_hash import Hashed
 from orbit_net._cluster.model.reference import new_reference, new_references, new_string_key, new_string_keys
 from orbit_net.errors import ConfigurationError, DecodeError, TransactionRefused
-from orbit_net.model import AddressableReference, NodeId, NoKey, StringKey, key_from_text
+from orbit_net.model import AddressableReference, NodeId, NoKey, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

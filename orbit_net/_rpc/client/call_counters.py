@@ -108,6 +108,3 @@ class _Counted:
             self._tally.ended(status)
         if self._watcher is not None:
             self._watcher.ended(status)
-
-
-CallTally = CallStats

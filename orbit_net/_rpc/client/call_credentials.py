@@ -10,9 +10,10 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.threads import run_provider
 from orbit_net._base.public import set_module
+from orbit_net._base.status_codes import status_in
 from orbit_net._rpc.http2.metadata import decode_metadata, encode_metadata
 from orbit_net.errors import ConfigurationError, MetadataError, RpcError
-from orbit_net.status import Status, status_in
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

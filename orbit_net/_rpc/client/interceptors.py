@@ -14,12 +14,13 @@ from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.public import set_module
+from orbit_net._base.status_codes import status_in
 from orbit_net._base.validation import remaining
 from orbit_net._rpc.http2.metadata import decode_metadata, replace_metadata
 from orbit_net._rpc.interceptor import Hooks, compose
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConnectError, LocalProtocolError, OrbitError, RpcError
-from orbit_net.status import Status, status_in
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

@@ -76,6 +76,3 @@ class ConnectionAge:
             return Retirement(b"max_idle")
         self._aborts_at = now + self._grace
         return Retirement(b"max_age")
-
-
-LifeSettings = ConnectionAgeSettings

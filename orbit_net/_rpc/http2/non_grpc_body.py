@@ -10,8 +10,9 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import printable
+from orbit_net._base.status_codes import status_from_http
 from orbit_net._rpc.http2.deframer import Deframer, MessageError
-from orbit_net.status import Status, status_from_http
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import HeaderBlock

@@ -186,6 +186,3 @@ class PeerTimeouts:
                 found.append(stream)
             self._stalled[stream.id] = (mark, since)
         return found
-
-
-PatienceSettings = PeerTimeoutSettings

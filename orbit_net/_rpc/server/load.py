@@ -29,7 +29,7 @@ _MAPPINGS: Final = {"costs": "request_cost", "utilization": "utilization", "name
 
 
 class Load(Protocol):
-    """A source of server-wide load metrics, such as :class:`orbit_net.load.LoadMetrics`."""
+    """A source of server-wide load metrics, such as :class:`orbit_net.orca.LoadMetrics`."""
 
     def report(self) -> OrcaLoadReport:
         """Return a current report, which the caller may modify."""

@@ -7,19 +7,20 @@ from typing import TYPE_CHECKING, Any, Final
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.escape import shortened
+from orbit_net._base.status_codes import status_of
 from orbit_net._base.validation import shown
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.http2.compression import accept_header
 from orbit_net._rpc.http2.hpack import list_size
 from orbit_net._rpc.http2.metadata import encode_binary, encode_message
 from orbit_net.errors import LocalProtocolError, RpcError
-from orbit_net.status import Status, status_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.server.stream import CallStream
+    from orbit_net.status import Status
 
 
 OK_TRAILERS: Final = HeaderTemplate([(b"grpc-status", b"0")])

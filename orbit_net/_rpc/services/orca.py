@@ -31,7 +31,7 @@ _REUSED = 0.1
 """Seconds for which an encoded report is cached."""
 
 
-@set_module("orbit_net.load")
+@set_module("orbit_net.orca")
 class Rate:
     """Events per second over the last ``window`` seconds, counted in one-second buckets.
 
@@ -60,7 +60,7 @@ class Rate:
         return total / max(now - max(self._first, self._window.start), 1.0)
 
 
-@set_module("orbit_net.load")
+@set_module("orbit_net.orca")
 class LoadMetrics:
     """A server's ORCA load metrics: measured calls and errors per second and CPU use, plus values that you set.
 
@@ -141,7 +141,7 @@ class LoadMetrics:
         return f"<LoadMetrics {self._calls.per_second(now):.1f} calls/s, {self._errors.per_second(now):.1f} errors/s>"
 
 
-@set_module("orbit_net.load")
+@set_module("orbit_net.orca")
 class LoadReporting:
     """A server interceptor that counts calls, and adds an ORCA load report to the trailers of each.
 
@@ -166,7 +166,7 @@ class LoadReporting:
         await proceed(call)
 
 
-@set_module("orbit_net.load")
+@set_module("orbit_net.orca")
 class OrcaService(OpenRcaServiceBase):
     """The gRPC service ``xds.service.orca.v3.OpenRcaService``, which streams a server's load ``metrics`` to clients.
 

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.metadata import Deadline
 
+from orbit_net._rpc.transport.sockets.address import split_scheme
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.option import option
 from orbit_net.client import CallOptions, Channel, ChannelSettings, Connectivity, TlsConfig, WebProtocol
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.net import split_scheme
 
 if TYPE_CHECKING:
     from orbit_net._cluster.silence import PeerKind

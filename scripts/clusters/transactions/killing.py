@@ -88,7 +88,7 @@ async def kill_nodes(directory: Path, backend: str, times: int, *, clients: int 
 async def _kill(cluster: Cluster, name: str, moment: str) -> None:
     with anyio.fail_after(30):
         with suppress(RpcError):  # it may die before it has answered
-            await cluster.stubs[name].having(wait_for_ready=True).arm(moment, timeout=10.0)
+            await cluster.stubs[name].with_options(wait_for_ready=True).arm(moment, timeout=10.0)
         await cluster.wait_died(name)
     cluster.start(name)
     await cluster.wait_started(name)
@@ -99,7 +99,7 @@ async def settle(cluster: Cluster) -> float:
     began = time.monotonic()
     with anyio.fail_after(_SETTLE):
         for stub in cluster.stubs.values():
-            while await stub.having(wait_for_ready=True).open(timeout=10.0):
+            while await stub.with_options(wait_for_ready=True).open(timeout=10.0):
                 await anyio.sleep(0.02)  # other processes: asking is the only way to know
     return time.monotonic() - began
 

@@ -82,7 +82,7 @@ def test_orbit_error_factory_methods_return_the_matching_subclass(make, kind):
     [
         (RpcError(Status.DEADLINE_EXCEEDED, "late"), (TimeoutError, asyncio.TimeoutError)),
         (RpcError(Status.UNAVAILABLE, "gone"), (ConnectionError, OSError, grpclib.exceptions.StreamTerminatedError)),
-        (errors.Refused(Status.UNAVAILABLE, "refused"), (ConnectionRefusedError, errors.Unavailable)),
+        (errors.ConnectionRefused(Status.UNAVAILABLE, "refused"), (ConnectionRefusedError, errors.Unavailable)),
         (errors.CallReset(Status.CANCELLED, "reset"), (grpclib.exceptions.StreamTerminatedError, RpcError)),
         (errors.ConnectError("refused"), (ConnectionError, OSError)),
         (errors.ConnectionLost("reset"), (ConnectionError, grpclib.exceptions.StreamTerminatedError)),

@@ -5,7 +5,6 @@ import pytest
 
 from orbit_net.client import BackoffPolicy, BreakerPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.errors import RpcError
-from orbit_net.load import LoadMetrics
 from orbit_net.observe import (
     BreakerStateChanged,
     CallStarted,
@@ -21,6 +20,7 @@ from orbit_net.observe import (
     ServerLoad,
     SubchannelChanged,
 )
+from orbit_net.orca import LoadMetrics
 from orbit_net.server import ConnectionLimits, Server, ServerSettings
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork

@@ -6,10 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._cluster.actors.chain import WaitChain, chain_of
+from orbit_net._cluster.model.message import MAX_CALLERS
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, InvocationFailed
 from orbit_net.model import (
-    MAX_CALLERS,
     AddressableReference,
     AddressableReferenceConverter,
     Int32Key,

@@ -7,9 +7,9 @@ from math import ceil, log2
 import anyio
 import pytest
 
+from orbit_net.actors import ActorSettings, current_invocation
 from orbit_net.directory import EtcdClient
 from orbit_net.errors import AddressableNotFound, ConfigurationError, ConnectionLost, InvocationFailed, OrbitTimeout
-from orbit_net.messaging import ActorSettings, current_invocation
 from orbit_net.model import NodeStatus
 from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.testing import virtual_time

@@ -6,6 +6,8 @@ from dataclasses import replace
 import anyio
 import pytest
 
+from orbit_net._cluster.actors.links.link import Link
+from orbit_net.actors import ActorNode, LinkSettings
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import (
@@ -16,7 +18,6 @@ from orbit_net.errors import (
     OrbitError,
     OrbitTimeout,
 )
-from orbit_net.messaging import ActorNode, Link, LinkSettings
 from orbit_net.model import (
     Failure,
     InfoRequest,

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode, OrbitConnectionService
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import AddressableNotFound, ClusterError, DecodeError, InvocationFailed, OrbitError
-from orbit_net.messaging import ActorNode, OrbitConnectionService
 from orbit_net.model import Invocation, Message, MessageConverter, NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.server import Server

@@ -6,12 +6,12 @@ from itertools import product
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode, LinkSettings
 from orbit_net.client import Channel, TlsConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import NetworkError, OrbitError, TransactionAborted
 from orbit_net.health import OrbitHealthService
 from orbit_net.interceptors import BearerAuthentication, BearerToken
-from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.proto.orbit import consensus, shared, transactions
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub

@@ -6,10 +6,11 @@ from dataclasses import replace
 import anyio
 import pytest
 
+from orbit_net._cluster.actors.links.link import Link
+from orbit_net.actors import ActorNode, LinkSettings
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError
-from orbit_net.messaging import ActorNode, Link, LinkSettings
 from orbit_net.model import AddressableReference, Invocation, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub

@@ -352,7 +352,7 @@ async def test_etcd_restore_keeps_clients_working_and_fencing_tokens_growing(tmp
 async def test_node_keeps_working_when_etcd_authentication_is_enabled():
     async with etcd(extra=["--bcrypt-cost=4"]) as servers, Channel(servers[0].endpoint) as channel:
         async with resolver(servers, info("a", "Account"), user="root", password="test") as node:
-            auth = AuthStub(channel).having(timeout=HANG)
+            auth = AuthStub(channel).with_options(timeout=HANG)
             await auth.user_add(pb.AuthUserAddRequest(name="root", password="test"))
             await auth.role_add(pb.AuthRoleAddRequest(name="root"))
             await auth.user_grant_role(pb.AuthUserGrantRoleRequest(user="root", role="root"))
@@ -369,7 +369,7 @@ async def test_etcd_nospace_alarm_allows_actor_owner_lookups_but_not_new_placeme
     async with etcd() as servers, resolver(servers, info("a", "Account")) as node:
         await node.resolve_addressable(actor("ann"))
         async with Channel(servers[0].endpoint) as channel, resolver(servers) as client:
-            maintenance = MaintenanceStub(channel).having(timeout=HANG)
+            maintenance = MaintenanceStub(channel).with_options(timeout=HANG)
             member = (await maintenance.status(pb.StatusRequest())).header.member_id
             await maintenance.alarm(pb.AlarmRequest(pb.AlarmRequestAlarmAction.ACTIVATE, member, pb.AlarmType.NOSPACE))
             assert await client.resolve_addressable(actor("ann")) == NodeId("a")

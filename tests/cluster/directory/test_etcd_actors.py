@@ -9,9 +9,9 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import ConfigurationError
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_net.server import Server
 from support.cluster import FAST as LINK

@@ -216,6 +216,6 @@ async def test_restarted_fake_etcd_keeps_keys_and_resets_lease_ttls():
             await anyio.sleep(5)
             await double.start()
             assert double.store.next_end() - ends == pytest.approx(5, abs=0.11)
-            stub = KvStub(channel).having(wait_for_ready=True)
+            stub = KvStub(channel).with_options(wait_for_ready=True)
             assert (await stub.range(RangeRequest(key=b"a"))).kvs[0].lease == lease
         tasks.cancel_scope.cancel()

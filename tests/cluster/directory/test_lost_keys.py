@@ -7,11 +7,10 @@ import anyio
 import pytest
 
 from orbit_net._cluster.directory.incarnation import key_of_claim
-from orbit_net.actors import Actor
+from orbit_net.actors import Actor, ActorSettings
 from orbit_net.client import Channel
 from orbit_net.directory import ActorClaim
 from orbit_net.errors import ConnectionLost
-from orbit_net.messaging import ActorSettings
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest
 from orbit_net.proto.etcdserverpb.services import KvStub

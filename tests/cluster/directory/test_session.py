@@ -10,8 +10,8 @@ from orbit_net._cluster.directory.etcd.resolver import release_unclaimed
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.directory.placement import choose
 from orbit_net._cluster.keyspace.core.request_checks import check_txn, operations_of
+from orbit_net.actors import current_invocation
 from orbit_net.directory import EtcdNodeResolver
-from orbit_net.messaging import current_invocation
 from orbit_net.model import AddressableReference, NodeId, NodeStatus, key_of
 from orbit_net.observe import InvocationRerouted, InvocationRetried, LookupEnded, LookupStarted, OwnerChanged
 from orbit_net.proto.etcdserverpb import PutRequest

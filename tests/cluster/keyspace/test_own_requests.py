@@ -7,6 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.keyspace import commit_notice
+from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net._cluster.state.backend import Rejected
 from orbit_net._cluster.state.batching import BatchedStore
@@ -23,7 +24,6 @@ from orbit_net.proto.etcdserverpb import (
     WatchRequest,
 )
 from orbit_net.proto.etcdserverpb.services import KvStub, WatchStub
-from orbit_net.raft import RaftCore
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_net._cluster.model.key import key_from_text
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
     AddressableLease,
@@ -25,7 +26,6 @@ from orbit_net.model import (
     NoKey,
     RoutedUnicast,
     StringKey,
-    key_from_text,
     key_of,
 )
 from orbit_net.net import parse_target

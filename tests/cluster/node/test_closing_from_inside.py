@@ -8,9 +8,9 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._cluster.node.readiness import Stage
+from orbit_net.actors import Actor, reentrant
 from orbit_net.client import Channel, Stub
 from orbit_net.errors import OrbitError
-from orbit_net.messaging import Actor, reentrant
 from orbit_net.model import NodeStatus
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest as Request

@@ -70,7 +70,7 @@ class Parrot:
 def operated():
     """A node in another thread, with two transactions in doubt; gives its address and their ids."""
     node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"}))
-    node.take_part("Purse", Purse())
+    node.register_participant("Purse", Purse())
     node.register(Counter)
     node.register(Parrot)
     identities = [TransactionId(f"{n}f2a0000-0000-4000-8000-000000000000", NodeId("lost"), n) for n in (3, 4)]

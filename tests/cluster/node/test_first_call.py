@@ -6,9 +6,9 @@ from statistics import median_low
 import anyio
 import pytest
 
+from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net.node import NodeConfig, OrbitNode
-from orbit_net.raft import RaftCore
 from support.etcd_server import free_ports
 from support.raftmembers import stand
 from support.settle import until

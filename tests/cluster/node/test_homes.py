@@ -72,7 +72,7 @@ class Nodes:
 
     async def _run(self, name, node, *, task_status):
         if self.participants:
-            node.take_part("Purse", Purse())
+            node.register_participant("Purse", Purse())
         stop, stopped = anyio.Event(), anyio.Event()
         async with node:
             self._running[name] = node, stop, stopped

@@ -87,7 +87,7 @@ async def health(node, service):
 async def test_node_report_shows_raft_actor_transaction_and_call_statistics():
     node = OrbitNode(config())
     node.register(Counter)
-    node.take_part("Purse", Purse())
+    node.register_participant("Purse", Purse())
     async with operated(node) as operator:
         await node.wait_ready()
         assert await node.actors.proxy(Counter, "x").add(2) == 2
@@ -226,7 +226,7 @@ async def in_doubt(node):
 
 async def test_operator_can_list_and_resolve_an_in_doubt_transaction():
     node = OrbitNode(config())
-    node.take_part("Purse", Purse())
+    node.register_participant("Purse", Purse())
     async with operated(node) as operator:
         identity = await in_doubt(node)
         [found] = (await operator.list_transactions(ListTransactionsRequest(in_doubt=True))).transactions
@@ -243,7 +243,7 @@ async def test_operator_can_list_and_resolve_an_in_doubt_transaction():
 
 async def test_coordinator_lists_an_active_transaction_until_it_ends():
     node = OrbitNode(config())
-    node.take_part("Purse", Purse())
+    node.register_participant("Purse", Purse())
     async with operated(node) as operator:
         async with node.transactions.coordinator.transaction() as transaction:
             await transaction.add_operation(purse("ann"), "change", 1)
@@ -259,7 +259,7 @@ async def test_transaction_list_is_oldest_first_and_flags_truncation(monkeypatch
     clocks = SimpleNamespace(time=lambda: next(seconds), monotonic=time.monotonic)
     monkeypatch.setattr("orbit_net._cluster.node.features.transactions.time", clocks)
     node = OrbitNode(config())
-    node.take_part("Purse", Purse())
+    node.register_participant("Purse", Purse())
     async with operated(node) as operator:
         identities = [
             TransactionId(f"{number:08x}-0000-4000-8000-000000000000", NodeId("lost"), number) for number in (3, 1, 2)
@@ -400,7 +400,7 @@ async def cluster(names, site, tmp_path):
         for name in peers:
             node = OrbitNode(NodeConfig.load(environment={}, **sections(name, peers, site, tmp_path)))
             node.register(Counter)
-            node.take_part("Purse", Purse())
+            node.register_participant("Purse", Purse())
             nodes[name] = await stack.enter_async_context(node)
         for node in nodes.values():
             await node.wait_ready()

@@ -12,9 +12,9 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode
 from orbit_net.client import Channel, RoundRobin
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus
 from orbit_net.proto.grpc.health.v1.services import HealthStub

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 import anyio
 import pytest
 
+from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.running.driver import Driver
 from orbit_net.actors import Actor
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
-from orbit_net.raft import RaftCore
 from support.certificates import HOSTS, Site
 from support.etcd_server import free_ports
 from support.raftmembers import stand

@@ -18,11 +18,10 @@ from orbit_net._rpc.transport.connection import Connection
 from orbit_net._rpc.transport.delivery import Delivery
 from orbit_net._tools.cli.cluster.status import watch_of
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net.actors import Actor, connect, transactional
+from orbit_net.actors import Actor, ActorNode, LinkSettings, connect, transactional
 from orbit_net.client import ChannelSettings, KeepaliveSettings, TransportConfig
 from orbit_net.directory import EtcdClient, StaticNodeResolver
 from orbit_net.errors import ConnectionLost, LeaseExpired, OrbitError
-from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.etcdserverpb import PutRequest

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode, LinkSettings
 from orbit_net.client import BackoffPolicy, Channel
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed, OrbitError, OrbitTimeout
-from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from support.cluster import Ledger, cluster
 from support.orbit_rs import OrbitRsClient, OrbitRsNode, OrbitRsRefusal

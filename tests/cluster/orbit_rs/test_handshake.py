@@ -10,11 +10,12 @@ from hypothesis import strategies as st
 
 from orbit_net._cluster.actors.actor_type import in_order, unwrapped
 from orbit_net._cluster.actors.links.handshake import UnidentifiedPeers
+from orbit_net._cluster.actors.links.link import Link
 from orbit_net._cluster.actors.reference import ActorProxy
+from orbit_net.actors import ActorNode, ActorRef, LinkSettings
 from orbit_net.client import BackoffPolicy, Channel
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, OrbitError
-from orbit_net.messaging import ActorNode, ActorRef, Link, LinkSettings
 from orbit_net.model import (
     AddressableReference,
     Invocation,

@@ -9,7 +9,8 @@ import anyio
 import pytest
 
 from orbit_net import orbit_rs as orbit
-from orbit_net.actors import Link, LinkSettings
+from orbit_net._cluster.actors.links.link import Link
+from orbit_net.actors import LinkSettings
 from orbit_net.errors import ConfigurationError, ConnectionLost, MessageTypeError, RpcError
 from orbit_net.model import Invocation, InvocationValue, MessageTargetConverter, Unicast
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, MessageContentProto, MessageProto, NodeIdProto

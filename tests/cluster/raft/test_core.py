@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from orbit_net._cluster.raft.core.internals import internals_of
-from orbit_net._cluster.raft.core.log import EntryId, commit_matching
+from orbit_net._cluster.raft.core.log import EntryId, RaftLog, commit_matching
+from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
 from orbit_net._cluster.raft.core.tracker import Replication
 from orbit_net.errors import ConfigurationError, InternalError, NotLeader, ProposalDropped
@@ -19,8 +20,6 @@ from orbit_net.raft import (
     HardState,
     InstallSnapshot,
     Membership,
-    RaftCore,
-    RaftLog,
     Role,
     Snapshot,
     TimeoutNow,

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
@@ -35,7 +36,6 @@ from orbit_net.transactions import (
     TransactionVoteConverter,
     Vote,
     VoteKind,
-    as_text,
 )
 
 text = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)

@@ -2,16 +2,16 @@
 
 import pytest
 
+from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.effects import Effects, Outgoing
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Finished
+from orbit_net._cluster.transactions.core.transaction import Phase
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key, NodeId, StringKey
 from orbit_net.transactions import (
     Abort,
     Acknowledge,
     Commit,
-    CoordinatorCore,
-    Phase,
     Prepare,
     StateKind,
     StoredDecisions,

@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Voted
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.client import BreakerPolicy
 from orbit_net.errors import (
     AddressableNotFound,
@@ -35,7 +36,6 @@ from orbit_net.transactions import (
     TransactionId,
     TransactionOperation,
     TransactionVote,
-    coordinator_of,
 )
 from support.settle import until
 from support.txlogs import Gate, kept

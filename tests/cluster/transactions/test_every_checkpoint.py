@@ -6,6 +6,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import NodeId
@@ -24,7 +25,6 @@ from orbit_net.transactions import (
     TransactionOperation,
     TransactionVote,
     Vote,
-    coordinator_of,
 )
 from support.checkpoints import Canceller, at_every_checkpoint
 from support.settle import turns, until

@@ -7,6 +7,7 @@ from typing import assert_never
 import pytest
 
 from orbit_net._cluster.transactions.core.operations import state_after
+from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, InvocationFailed, StorageError
 from orbit_net.model import AddressableReference, NodeId, StringKey
@@ -18,7 +19,6 @@ from orbit_net.transactions import (
     GrpcTransactionMessageSender,
     MemoryVoteLog,
     ParticipantConfig,
-    ParticipantCore,
     TransactionId,
     TransactionOperation,
 )

@@ -4,16 +4,9 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions.core import coordinator as core
+from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net.errors import ConfigurationError, StorageError, TransactionError, TransactionRefused
-from orbit_net.transactions import (
-    CoordinatorCore,
-    DiskLog,
-    MemoryLog,
-    MemoryVoteLog,
-    ParticipantConfig,
-    StateKind,
-    TransactionNode,
-)
+from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog, ParticipantConfig, StateKind, TransactionNode
 from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, Resolver, actor, run_transaction, running
 from support.mutation import Bug
 

@@ -4,12 +4,12 @@ import re
 
 import pytest
 
+from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.records import Pruned, Voted
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.transactions import (
     ParticipantConfig,
-    ParticipantCore,
-    Standing,
+    ParticipantState,
     StateKind,
     Stored,
     TransactionId,
@@ -127,8 +127,8 @@ def test_2pc_participant_prunes_the_history_of_the_least_recently_seen_coordinat
     for number in range(998):
         assert commit(core, NodeId(f"n{number}"), "x", 10)[1] == ()
     assert commit(core, NodeId("one more"), "x", 10)[1] == (Pruned(second, 0, 10),)
-    assert core.standing(actor("x"), kept) is Standing.PAST
-    assert core.standing(actor("x"), past) is Standing.COMMITTED
+    assert core.standing(actor("x"), kept) is ParticipantState.PAST
+    assert core.standing(actor("x"), past) is ParticipantState.COMMITTED
     assert prepare(core, second, "x", now=10)[1].kind is VoteKind.NO
     assert prepare(core, second, "x", now=11)[1].kind is VoteKind.YES
 
@@ -137,6 +137,6 @@ def test_2pc_abort_history_truncates_reasons_and_skips_overlong_actor_names():
     core, identity = made(), TransactionId.generate(HOSTILE)
     core.abort(actor("x"), identity, "y" * 5_000, 0.0)
     core.abort(actor("x" * 5_000), identity, "z", 0.0)
-    assert core.standing(actor("x" * 5_000), identity) is Standing.UNKNOWN
+    assert core.standing(actor("x" * 5_000), identity) is ParticipantState.UNKNOWN
     answer = core.prepare(actor("x"), identity, [], 0.0).after[0].message
     assert (answer.vote.kind, answer.vote.reason) == (VoteKind.NO, "y" * 1_000)

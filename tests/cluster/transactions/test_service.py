@@ -11,6 +11,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net import __version__
 from orbit_net._cluster.transactions.report import Report
 from orbit_net._cluster.transactions.sending.response import delivery_of
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import NodeNotFound, TransactionInDoubt, TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key, NodeId, NoKey, StringKey
 from orbit_net.proto.orbit.transactions import (
@@ -44,7 +45,6 @@ from orbit_net.transactions import (
     TransactionVote,
     Vote,
     VoteKind,
-    coordinator_of,
 )
 from support.cpu_limits import few_calls
 from support.txnet import BankAccount

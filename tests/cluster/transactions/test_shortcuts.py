@@ -7,10 +7,11 @@ from itertools import product
 import pytest
 
 from orbit_net._cluster.model.frozen import builder, replacer
-from orbit_net._cluster.transactions.transaction_id import name_of, reference_of
+from orbit_net._cluster.model.key import key_from_text
+from orbit_net._cluster.transactions.transaction_id import as_text, name_of, reference_of
 from orbit_net._cluster.transactions.transport import for_groups
 from orbit_net.errors import DecodeError
-from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey, key_from_text
+from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
 from orbit_net.transactions import (
     Acknowledge,
     Prepare,
@@ -18,7 +19,6 @@ from orbit_net.transactions import (
     TransactionMessageConverter,
     TransactionOperation,
     TransactionOperationConverter,
-    as_text,
 )
 
 ID = TransactionId.generate(NodeId("here"))

@@ -66,7 +66,7 @@ async def main() -> None:
     """Call each kind of method."""
     item = messages()
     async with ChannelFor([Shop()]) as channel:
-        stub = ShopStub(channel, timeout=10).having(wait_for_ready=True)
+        stub = ShopStub(channel, timeout=10).with_options(wait_for_ready=True)
         call = stub.get(item, timeout=5.0, metadata={"key": "value"})
         reply = await call
         assert reply.price is not None

@@ -136,7 +136,7 @@ async def test_call_timeout_spans_all_attempts_and_shortens_the_last(timeout, at
 async def test_attempt_timeout_ends_a_call_with_retries_disabled():
     service = Hanging()
     async with pooled(service) as (_, stub):
-        await times_out(stub.having(retry=False).unary(b"x"), LIMIT)
+        await times_out(stub.with_options(retry=False).unary(b"x"), LIMIT)
         assert service.left == pytest.approx([LIMIT], abs=SLACK)
 
 
@@ -177,7 +177,7 @@ async def test_attempt_timeout_includes_waiting_for_a_connection():
 
     config = TransportConfig(request_timeout=LIMIT, retry_attempts=2, connect_timeout=1.0)
     async with pooled(Echo(), config, connector=nobody) as (_, stub):
-        waiting = stub.having(wait_for_ready=True)
+        waiting = stub.with_options(wait_for_ready=True)
         error = await times_out(waiting.unary(b"x"), 3 * LIMIT + 0.3)
         assert re.search(r"5 s.*no connection", str(error))
         await times_out(waiting.unary(b"x", timeout=LIMIT + 1), LIMIT + 1)

@@ -6,7 +6,8 @@ import pytest
 from grpclib import GRPCError
 from grpclib.const import Cardinality
 
-from orbit_net.client import AuthContext, CallCredentials, Channel, Connectivity, RawMetadata, RawPath
+from orbit_net._rpc.client.config.method_table import RawPath
+from orbit_net.client import AuthContext, CallCredentials, Channel, Connectivity, RawMetadata
 from orbit_net.errors import ConfigurationError, LocalProtocolError, MetadataError, RpcError
 from orbit_net.interceptors import BearerToken
 from orbit_net.server import current_call

@@ -190,7 +190,7 @@ async def test_calls_fail_fast_in_transient_failure_unless_wait_for_ready():
                 await stub.unary(b"x")
             assert len(attempts) == before
             with pytest.raises(RpcError, match=r"no connection.*nobody home") as raised:
-                await stub.having(wait_for_ready=True, timeout=0.05).unary(b"x")
+                await stub.with_options(wait_for_ready=True, timeout=0.05).unary(b"x")
             assert raised.value.status is Status.DEADLINE_EXCEEDED
             away[0] = False
         assert replies == [b"x"]

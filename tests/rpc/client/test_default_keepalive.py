@@ -6,10 +6,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode
 from orbit_net.client import Channel, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.health import HealthRegistry, OrbitHealthService, ServingStatus
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.proto.orbit.shared import HealthCheckRequest
 from orbit_net.proto.orbit.shared.services import HealthServiceStub

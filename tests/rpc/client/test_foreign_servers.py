@@ -7,9 +7,10 @@ import pytest
 from grpclib.const import Cardinality
 from hyperframe.frame import GoAwayFrame, HeadersFrame, RstStreamFrame
 
+from orbit_net._base.status_codes import STATUS_BY_NUMBER
 from orbit_net.client import ChannelSettings, MethodConfig, RetryPolicy, ServiceConfig
 from orbit_net.errors import CallReset, RpcError
-from orbit_net.status import STATUS_BY_NUMBER, Status
+from orbit_net.status import Status
 from support.rawpeer import OK_HEADERS, OK_TRAILERS, message, scripted
 from support.settle import turns
 

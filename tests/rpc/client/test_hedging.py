@@ -11,7 +11,7 @@ from hyperframe.frame import RstStreamFrame
 
 from orbit_net._rpc.client.retry.budget import Throttle
 from orbit_net._rpc.client.retry.hedging import FanoutStream, HedgedCall, HedgeState
-from orbit_net.client import Channel, ChannelSettings, HedgeTally, HedgingPolicy, RetrySettings, RetryThrottling
+from orbit_net.client import Channel, ChannelSettings, HedgingPolicy, HedgingStats, RetrySettings, RetryThrottling
 from orbit_net.errors import ConfigurationError, ConnectError, LocalProtocolError, RpcError
 from orbit_net.net import Failure
 from orbit_net.server import current_call
@@ -276,7 +276,7 @@ async def test_disabling_retries_also_disables_hedging(how):
     backend = Backend(b"fine")
     settings = ChannelSettings(retry=RetrySettings(enabled=how != "channel"))
     async with served(backend, settings=settings) as (_channel, stub, delays):
-        assert await stub.having(retry=how != "call").unary(b"x") == b"fine"
+        assert await stub.with_options(retry=how != "call").unary(b"x") == b"fine"
         assert delays.asked == []
 
 
@@ -679,7 +679,7 @@ async def test_hedged_call_without_a_connection_fails_with_the_connect_error(cod
             await EchoStub(channel).unary(b"x", timeout=10)
         assert raised.value.status is Status.UNAVAILABLE
         with pytest.raises(RpcError, match=r"Deadline exceeded.*nobody there"):
-            await EchoStub(channel).having(wait_for_ready=True, timeout=0.05).unary(b"x")
+            await EchoStub(channel).with_options(wait_for_ready=True, timeout=0.05).unary(b"x")
 
 
 async def test_call_is_not_hedged_while_waiting_for_a_connection():
@@ -782,8 +782,8 @@ def test_non_fatal_hedge_failures_drain_the_throttle_and_block_hedges():
 
 
 def test_call_hedging_stats_add_up_in_channel_stats():
-    whole = HedgeTally()
-    one, other = HedgeTally(whole), HedgeTally(whole)
+    whole = HedgingStats()
+    one, other = HedgingStats(whole), HedgingStats(whole)
     one.add(hedges=1, cancelled=2)
     other.add(hedges=1, duplicates=1)
     assert (one.hedges, one.cancelled, one.duplicates) == (1, 2, 0)

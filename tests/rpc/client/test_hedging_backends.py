@@ -112,9 +112,9 @@ async def test_non_fatal_failure_is_hedged_to_another_backend_immediately():
             for number in range(12):
                 assert await stub.unary(b"%d" % number) == b"%d" % number
         with pytest.raises(RpcError, match="broken"):
-            await stub.having(retry=False).unary(b"x")
-            await stub.having(retry=False).unary(b"x")
-            await stub.having(retry=False).unary(b"x")
+            await stub.with_options(retry=False).unary(b"x")
+            await stub.with_options(retry=False).unary(b"x")
+            await stub.with_options(retry=False).unary(b"x")
 
 
 class TestInVirtualTime:

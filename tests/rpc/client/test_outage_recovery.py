@@ -269,7 +269,7 @@ async def test_wait_for_ready_call_connects_after_backoff_or_on_demand_delay(on_
         await fail(stub)
         there.come_back()
         began = anyio.current_time()
-        assert await stub.having(wait_for_ready=True).unary(b"x", timeout=30) == b"x"
+        assert await stub.with_options(wait_for_ready=True).unary(b"x", timeout=30) == b"x"
         assert anyio.current_time() - began == pytest.approx(10.0 if on_demand is None else on_demand, abs=0.9)
 
 

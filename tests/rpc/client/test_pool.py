@@ -16,7 +16,7 @@ from orbit_net._rpc.client.pool.traffic import ByteCount, EndpointTraffic
 from orbit_net.client import (
     BreakerPolicy,
     BreakerState,
-    CallTally,
+    CallStats,
     ConnectionPool,
     LeastRequest,
     RoundRobin,
@@ -341,7 +341,7 @@ async def test_pool_circuit_breaker_isolates_only_the_failing_endpoint_until_it_
         assert await (await stub_of(pool, TWO)).unary(b"x") == b"x"
         network.down.clear()
         clock.now += 10
-        assert await stub.having(wait_for_ready=True).unary(b"x", timeout=10) == b"x"
+        assert await stub.with_options(wait_for_ready=True).unary(b"x", timeout=10) == b"x"
         stats = await pool.get_stats()
         assert stats.endpoints[ONE].breaker is BreakerState.CLOSED
         assert (stats.total_requests, stats.total_errors) == (6, 4)
@@ -359,7 +359,7 @@ async def test_cancelled_probe_call_lets_the_next_call_close_the_circuit_breaker
         network.down.clear()
         clock.now += 10
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
+            tasks.start_soon(stub.with_options(wait_for_ready=True).unary, b"x")
             await until(lambda: service.under_way)
             with pytest.raises(OrbitTimeout, match=r"waiting for a probe.*node1:50051"):
                 await stub.unary(b"x", timeout=0.01)
@@ -598,7 +598,7 @@ def test_balancing_option_is_rejected_if_invalid_or_given_beside_a_pool():
 
 
 def one(active, capacity=2, created=0.0, last_used=0.0):
-    return Mock(active=active, pins=0, capacity=lambda: capacity, created=created, tally=CallTally(last_used))
+    return Mock(active=active, pins=0, capacity=lambda: capacity, created=created, tally=CallStats(last_used))
 
 
 def endpoint_of(connections, now, limit=3):
@@ -654,7 +654,7 @@ def test_pool_cleanup_closes_only_idle_connections(max_idle, closed):
 
 
 def test_call_latency_is_an_exponential_moving_average():
-    tally = CallTally()
+    tally = CallStats()
     assert tally.latency == 0
     for seconds in (1.0, 2.0, None, 0.0):
         tally.begun(1.0)
@@ -664,7 +664,7 @@ def test_call_latency_is_an_exponential_moving_average():
 
 
 def test_call_stats_count_abandoned_calls_as_failed_but_not_as_errors():
-    tally = CallTally()
+    tally = CallStats()
     for status in (None, Status.CANCELLED, Status.INTERNAL, Status.OK):
         tally.begun()
         tally.ended(status)

@@ -129,7 +129,7 @@ async def test_channel_reconnects_after_the_proxy_recovers():
             with pytest.raises(RpcError, match="502 Bad Gateway"):
                 await stub.unary(b"x")
             given.answer = b"HTTP/1.1 200 OK\r\n\r\n"
-            assert await stub.having(wait_for_ready=True).unary(b"x") == b"x"
+            assert await stub.with_options(wait_for_ready=True).unary(b"x") == b"x"
 
 
 async def test_timeout_error_names_an_unresponsive_proxy():

@@ -2,9 +2,10 @@
 
 import pytest
 
+from orbit_net._base.status_codes import status_from_http, status_from_reset
 from orbit_net._rpc.client.response import Outcome, outcome_of
 from orbit_net._rpc.http2 import HeaderBlock
-from orbit_net.status import Status, status_from_http, status_from_reset
+from orbit_net.status import Status
 
 HTTP_STATUSES = {
     400: Status.INTERNAL,

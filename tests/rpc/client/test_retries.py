@@ -174,7 +174,7 @@ async def test_retries_can_be_disabled_per_call_stub_or_channel(how):
     async with served(script, settings=settings) as (_, stub, delays):
         with pytest.raises(RpcError):
             if how == "call":
-                await stub.having(retry=False).unary(b"x")
+                await stub.with_options(retry=False).unary(b"x")
             elif how == "stub":
                 await EchoStub(stub.channel, retry=False).unary(b"x")
             else:
@@ -195,7 +195,7 @@ async def test_per_call_retry_policy_overrides_the_service_config(config):
     script = Script(failure(10), failure(14))
     async with served(script, config if config is None else ServiceConfig()) as (channel, stub, delays):
         with pytest.raises(RpcError) as raised:
-            await while_delays_end(delays, 1, stub.having(retry=policy).unary(b"x"))
+            await while_delays_end(delays, 1, stub.with_options(retry=policy).unary(b"x"))
         assert raised.value.status is Status.UNAVAILABLE
         assert [round(asked) in range(2, 5) for asked in delays.asked] == [True]
         assert len(script.seen) == 2
@@ -208,14 +208,14 @@ async def test_per_call_retry_policy_is_ignored_if_the_channel_disables_retries(
     async with served(script, settings=settings) as (_, stub, delays):
         policy = TransportConfig().service_config().methods[0].retry
         with pytest.raises(RpcError):
-            await stub.having(retry=policy).unary(b"x")
+            await stub.with_options(retry=policy).unary(b"x")
         assert delays.asked == []
 
 
 async def test_disabling_retries_keeps_transparent_retries():
     script = Script(REFUSED)
     async with served(script) as (_, stub, _):
-        assert await stub.having(retry=False).unary(b"x") == b"fine"
+        assert await stub.with_options(retry=False).unary(b"x") == b"fine"
 
 
 async def test_only_the_sixth_refused_stream_counts_as_a_retry_attempt():
@@ -514,7 +514,7 @@ async def test_service_config_wait_for_ready_applies_unless_the_call_overrides_i
                 await stub.unary(b"x", timeout=0.05)
             assert raised.value.status is Status.DEADLINE_EXCEEDED
             with pytest.raises(RpcError) as raised:
-                await stub.having(wait_for_ready=False, retry=False).unary(b"x")
+                await stub.with_options(wait_for_ready=False, retry=False).unary(b"x")
             assert raised.value.status is Status.UNAVAILABLE
             assert delays.asked == []
 

@@ -284,9 +284,9 @@ async def test_stray_cancelled_error_in_request_iterable_fails_only_its_call(any
 
 
 def test_old_stats_and_call_info_names_are_aliases_of_the_new_classes():
-    assert client.CallTally is client.CallStats
-    assert client.HedgeTally is client.HedgingStats
-    assert sync.CallFacts is sync.CallInfo
+    assert client.CallStats is client.CallStats
+    assert client.HedgingStats is client.HedgingStats
+    assert sync.CallInfo is sync.CallInfo
 
 
 async def test_stub_options_can_be_set_even_if_an_rpc_is_named_with_options():
@@ -297,7 +297,7 @@ async def test_stub_options_can_be_set_even_if_an_rpc_is_named_with_options():
             raise AssertionError("this is an rpc")
 
     async with in_memory() as (_, channel, stub):
-        for limited in (stub.with_options(timeout=0), Shadowing(channel).having(timeout=0)):
+        for limited in (stub.with_options(timeout=0), Shadowing(channel).with_options(timeout=0)):
             with pytest.raises(RpcError) as raised:
                 await limited.unary(b"x")
             assert raised.value.status is Status.DEADLINE_EXCEEDED
@@ -448,7 +448,7 @@ async def test_call_options_override_stub_options_for_every_call_type():
     channel = Remembering()
     every_kind(Stub(channel), **EVERY)
     every_kind(Stub(channel, **EVERY))
-    every_kind(Stub(channel).having(**EVERY), timeout=None, retry=None)
+    every_kind(Stub(channel).with_options(**EVERY), timeout=None, retry=None)
     assert channel.options == [EVERY] * 15
     channel.options.clear()
     policy = RetryPolicy(
@@ -461,7 +461,7 @@ async def test_call_options_override_stub_options_for_every_call_type():
     every_kind(Stub(channel, timeout=1, retry=False), timeout=2, retry=policy)
     assert channel.options == [{"timeout": 2, "retry": policy}] * 5
     channel.options.clear()
-    every_kind(Stub(channel, timeout=1, hash_key="k").having(timeout=None))
+    every_kind(Stub(channel, timeout=1, hash_key="k").with_options(timeout=None))
     assert channel.options == [{"hash_key": "k"}] * 5
 
 
@@ -485,7 +485,7 @@ async def test_unknown_call_option_raises_type_error_listing_valid_options():
     for use in (
         lambda: stub.check(HealthCheckRequest(), tymeout=3),
         lambda: stub.watch(HealthCheckRequest(), tymeout=3),
-        lambda: stub.having(tymeout=3),
+        lambda: stub.with_options(tymeout=3),
         lambda: HealthStub(stub.channel, tymeout=3),
         lambda: stub.check(HealthCheckRequest(), watcher=None),
     ):

@@ -7,10 +7,11 @@ import pytest
 
 from orbit_net._rpc.client.resolver.registry import FixedResolver
 from orbit_net._rpc.client.resolver.resolution import ResolvedEndpoint
+from orbit_net._rpc.transport.sockets.address import parse_address
 from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.client import Channel, ConnectionPool, register_resolver, unregister_resolver
 from orbit_net.errors import ConfigurationError, NetworkError, RpcError
-from orbit_net.net import TcpAddress, TlsConfig, parse_address
+from orbit_net.net import TcpAddress, TlsConfig
 from orbit_net.server import Server
 from support.echo import Echo, EchoStub, RawCodec
 from support.etcd_server import free_ports

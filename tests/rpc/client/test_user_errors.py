@@ -269,7 +269,7 @@ async def test_connector_exception_is_unavailable_and_next_attempt_succeeds(endi
                 with pytest.raises(RpcError) as raised:
                     await stub.unary(b"x")
                 assert raised.value.status is Status.UNAVAILABLE
-                assert await stub.having(wait_for_ready=True).unary(b"x") == b"x"
+                assert await stub.with_options(wait_for_ready=True).unary(b"x") == b"x"
             tasks.cancel_scope.cancel()
 
 
@@ -302,7 +302,7 @@ async def test_byte_stream_exception_closes_connection_and_channel_reconnects(wa
                 return made[-1]
 
             async with Channel("memory:1", codec=RawCodec(), connector=connector) as channel:
-                stub = EchoStub(channel).having(wait_for_ready=True)
+                stub = EchoStub(channel).with_options(wait_for_ready=True)
                 assert await stub.unary(b"x") == b"x"
                 made[0].broken = way
                 if way == "aclose":
@@ -310,7 +310,7 @@ async def test_byte_stream_exception_closes_connection_and_channel_reconnects(wa
                     connection.close()
                 else:
                     with pytest.raises(RpcError) as raised:
-                        await stub.having(retry=False).unary(b"x")
+                        await stub.with_options(retry=False).unary(b"x")
                     assert raised.value.status is Status.UNAVAILABLE
                 assert await stub.unary(b"x") == b"x"
             assert len(made) == 2
@@ -344,7 +344,7 @@ async def test_channel_recovers_from_any_resolver_exception(where, ending, anyio
                 if where == "resolve":
                     with pytest.raises(RpcError):
                         await stub.unary(b"x")
-                assert await stub.having(wait_for_ready=True).unary(b"x") == b"x"
+                assert await stub.with_options(wait_for_ready=True).unary(b"x") == b"x"
 
 
 @pytest.mark.parametrize("made", ["1", bytearray(b"1"), None, 1])

@@ -3,7 +3,8 @@
 import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 
-from orbit_net.codec import MessageCodec, content_type_of
+from orbit_net._rpc.codec.codec import content_type_of
+from orbit_net.codec import MessageCodec
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.proto.orbit.shared import NodeIdProto as NodeId
 

@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._base.log.escape import printable
+from orbit_net._base.status_codes import status_from_http
 from orbit_net._rpc.http2 import H2Connection
 from orbit_net._rpc.http2.non_grpc_body import is_grpc
-from orbit_net.status import Status, status_from_http
+from orbit_net.status import Status
 from support import rawframes as raw
 from support.wirechecks import assert_sound
 from support.wirefuzz import fuzz

@@ -5,10 +5,10 @@ import logging
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode
 from orbit_net.client import ConnectionPool
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, ConnectError, OrbitError
-from orbit_net.messaging import ActorNode
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.raft import GrpcRaftTransport, RaftConsensus, RaftService
 from orbit_net.server import Server

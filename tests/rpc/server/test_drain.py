@@ -8,12 +8,12 @@ import pytest
 from hyperframe.frame import GoAwayFrame, SettingsFrame
 
 from orbit_net._rpc.transport.connection import Connection
+from orbit_net.actors import OrbitConnectionService
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService, ServingStatus
-from orbit_net.load import LoadMetrics, OrcaService
-from orbit_net.messaging import OrbitConnectionService
 from orbit_net.model import NodeId
+from orbit_net.orca import LoadMetrics, OrcaService
 from orbit_net.proto.grpc.health import v1
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit import shared

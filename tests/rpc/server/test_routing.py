@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net.client import Channel, RawMetadata, RawPath
+from orbit_net._rpc.client.config.method_table import RawPath
+from orbit_net.client import Channel, RawMetadata
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.server import BoundAddress, Server, ServerSettings, current_call
 from orbit_net.status import Status

@@ -15,9 +15,9 @@ import pytest
 
 from orbit_net._rpc.server.supervisor import Restarts
 from orbit_net._rpc.transport.sockets.address import TcpAddress, UnixAddress
+from orbit_net._rpc.transport.sockets.shared_address import SharedAddress
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.net import SharedAddress
 from orbit_net.server import Server, serve_workers
 from orbit_net.status import Status
 from support import worker_program

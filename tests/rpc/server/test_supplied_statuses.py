@@ -8,9 +8,10 @@ from grpclib.exceptions import GRPCError
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_net._base.status_codes import status_of
 from orbit_net.errors import RpcError
 from orbit_net.server import current_call
-from orbit_net.status import Status, status_of
+from orbit_net.status import Status
 from support.echo import Echo
 from support.memory import in_memory
 from support.settle import assert_no_leaks

@@ -114,14 +114,17 @@ def test_blocking_call_options_override_stub_options(stub):
     assert 400 < float(patient.unary(b"deadline")) <= 500
     assert 400 < float(patient.unary(b"deadline", timeout=None)) <= 500
     assert 900 < float(patient.unary(b"deadline", timeout=timedelta(seconds=1_000))) <= 1_000
-    assert float(patient.having(timeout=None).unary(b"deadline")) == -1
-    assert float(patient.unary(b"deadline")) > 400  # having() makes another one
-    assert sync.with_call(patient.having(wait_for_ready=True).unary, b"metadata")[1].trailing_metadata["said"] == "stub"
+    assert float(patient.with_options(timeout=None).unary(b"deadline")) == -1
+    assert float(patient.unary(b"deadline")) > 400  # with_options() returns a copy
+    assert (
+        sync.with_call(patient.with_options(wait_for_ready=True).unary, b"metadata")[1].trailing_metadata["said"]
+        == "stub"
+    )
     with pytest.raises(ConfigurationError, match="timeout is 'soon'"):
         BlockingEchoStub(stub.channel, timeout="soon")
     for wrong in (
         lambda: stub.unary(b"x", colour="red"),
-        lambda: stub.having(colour="red"),
+        lambda: stub.with_options(colour="red"),
         lambda: BlockingEchoStub(stub.channel, colour="red"),
     ):
         with pytest.raises(TypeError, match=r"'colour'.*timeout"):

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
+from orbit_net.actors import ActorSettings
 from orbit_net.errors import ConnectionLost, OrbitTimeout
-from orbit_net.messaging import ActorSettings
 from support.seeding import seed_randomness
 from support.simulation import InvariantViolation
 from support.simulation.actors.bugs import BUGS, LINEARIZABLE, STATIC

@@ -54,7 +54,7 @@ def transactional(function: Function) -> Function:
     return marked  # type: ignore[no-any-return]
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 class Actor(Generic[State]):
     """An actor whose state is saved before each response, and whose arguments and results follow their annotations.
 

@@ -161,7 +161,7 @@ class LocalActors:
             activation.defer_queued()
 
 
-@set_module("orbit_net.messaging")
+@set_module("orbit_net.actors")
 class ActorServer(Openable):
     """Hosts actors: activates each on its first invocation, and runs its invocations one at a time.
 

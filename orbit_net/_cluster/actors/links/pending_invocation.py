@@ -11,8 +11,9 @@ from orbit_net._cluster.actors.fault import INTERRUPTIONS, Fault, classify
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.links.wire_message import WireMessage, opened
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM, TIMED_OUT
+from orbit_net._cluster.model.key import MAX_KEY
 from orbit_net.errors import ConfigurationError, ConnectionLost, DecodeError, OrbitTimeout, Overloaded
-from orbit_net.model import MAX_KEY, Failure, InfoRequest, Invocation, InvocationFailure, InvocationValue, StringKey
+from orbit_net.model import Failure, InfoRequest, Invocation, InvocationFailure, InvocationValue, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -22,17 +22,9 @@ from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
 from orbit_net._cluster.actors.routing.connection_service import answer_about
 from orbit_net._cluster.directory.placement import choose
+from orbit_net._cluster.model.message import MAX_DECLINED, MAX_HOPS
 from orbit_net.errors import LeaseExpired, OrbitError
-from orbit_net.model import (
-    MAX_DECLINED,
-    MAX_HOPS,
-    Failure,
-    Invocation,
-    InvocationReason,
-    NodeStatus,
-    RoutedUnicast,
-    Unicast,
-)
+from orbit_net.model import Failure, Invocation, InvocationReason, NodeStatus, RoutedUnicast, Unicast
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
 from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._cluster.actors.settings import ActorSettings
 from orbit_net._cluster.feature_settings import MAX_RAFT_MEMBERS, ParticipantConfig, RaftConfig, TransactionConfig
 from orbit_net._cluster.model.convert import MAX_NAME
 from orbit_net._cluster.node.configuration.errors import ConfigIssue, ConfigValidationError
@@ -28,7 +29,6 @@ from orbit_net._cluster.node.configuration.unused import unused_keys, warn
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError
-from orbit_net.messaging import ActorSettings
 from orbit_net.model import NodeId
 from orbit_net.net import parse_target
 from orbit_net.security import ClusterSecurity

@@ -41,7 +41,3 @@ class ConfigValidationError(ConfigurationError):
 
     def __str__(self) -> str:
         return "\n".join(printable(str(mistake)) for mistake in self.mistakes)
-
-
-ConfigurationMistake = ConfigIssue
-ConfigurationMistakes = ConfigValidationError

@@ -6,6 +6,7 @@ from dataclasses import dataclass, fields
 from difflib import SequenceMatcher
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._cluster.actors.settings import ActorSettings
 from orbit_net._cluster.feature_settings import RaftConfig, TransactionConfig
 from orbit_net._cluster.node.configuration.kinds import (
     Bytes,
@@ -31,7 +32,6 @@ from orbit_net._cluster.node.configuration.sections import (
 )
 from orbit_net._rpc.overload.shedding import SHED_STATUSES
 from orbit_net.client import TransportConfig
-from orbit_net.messaging import ActorSettings
 from orbit_net.server import ServerSettings
 
 if TYPE_CHECKING:

@@ -17,9 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from orbit_net._base.system import WINDOWS
 from orbit_net._base.validation import shown
 from orbit_net._rpc.server.web.patches import parse_patch
-from orbit_net._rpc.transport.sockets.address import TcpAddress
+from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_address
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import parse_address
 
 if TYPE_CHECKING:
     from orbit_net.status import Status

@@ -26,11 +26,11 @@ from orbit_net._cluster.directory.call_channels import CallChannels
 from orbit_net._cluster.node.reach.evidence import Failure, Fault
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._rpc.client.dialer import Connectors
+from orbit_net._rpc.transport.sockets.address import parse_address
 from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT
 from orbit_net.client import BackoffPolicy, Connectivity
 from orbit_net.errors import ConnectError, DeadlineExceeded, OrbitError
 from orbit_net.model import NodeIdConverter
-from orbit_net.net import parse_address
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 

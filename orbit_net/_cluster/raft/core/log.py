@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from orbit_net._base.public import set_module
 from orbit_net.errors import InternalError
 
 if TYPE_CHECKING:
@@ -63,7 +62,6 @@ def install(log: RaftLog, snapshot: Snapshot) -> dict[str, Any]:
     return {"success": True, "last_log_index": log.last_index, "match": log.commit}
 
 
-@set_module("orbit_net.raft")
 class RaftLog:
     """The in-memory Raft log. Entries up to index ``base`` are compacted; only the term of ``base`` is kept.
 

@@ -30,8 +30,9 @@ from typing import TYPE_CHECKING
 from orbit_net._cluster.raft.core.membership import hinted, hints_of
 from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport, address_tables
 from orbit_net._cluster.raft.storage.encoding import check_address
+from orbit_net._rpc.transport.sockets.address import parse_address
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import TcpAddress, parse_address
+from orbit_net.net import TcpAddress
 
 if TYPE_CHECKING:
     from orbit_net._cluster.raft.core.membership import Membership

@@ -17,9 +17,9 @@ from orbit_net._base.observe.raft import (
     proposal_numbers,
 )
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.model.message import context_of
 from orbit_net._cluster.raft.applying.waiters import PendingRequest
 from orbit_net.errors import OutcomeUnknown
-from orbit_net.model import context_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -164,9 +164,6 @@ class History:
         return f"<History, {sum(map(len, self._applied.values()))} applied, {len(self._aborted)} aborted>"
 
 
-Standing = ParticipantState
-
-
 class ActorIndex:
     """Indexes ``(actor, transaction)`` pairs by the transaction's UUID string, which is cheap to hash."""
 

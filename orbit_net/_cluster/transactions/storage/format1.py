@@ -14,12 +14,13 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.strict_json import read_json
+from orbit_net._cluster.model.key import key_from_text
 from orbit_net._cluster.transactions.core.records import Decided, Failed, Kept, Known, Pruned, Voted
 from orbit_net._cluster.transactions.storage.encoding import actor_from_json
 from orbit_net._cluster.transactions.transaction_id import TransactionId
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, decoding
 from orbit_net.errors import StorageCorrupted, StorageError
-from orbit_net.model import AddressableReference, NodeId, key_from_text
+from orbit_net.model import AddressableReference, NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 from grpclib.const import Cardinality
 
 from orbit_net import __version__
-from orbit_net._base.public import set_module
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.http2.compression import ENCODINGS, IDENTITY, accept_header, accepted_with, encoding_problem
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.settings import ChannelSettings
 
 
-@set_module("orbit_net.client")
 class RawPath(str):
     """A gRPC method path that is sent as ``:path`` unchanged, even without a leading slash. Must be visible ASCII."""
 

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
+from orbit_net._base.status_codes import STATUS_BY_NUMBER
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.balancer.config import (
@@ -29,7 +30,7 @@ from orbit_net._rpc.client.balancer.config import (
 from orbit_net._rpc.client.config.method_config import MethodConfig
 from orbit_net._rpc.client.config.retry_policy import HedgingPolicy, RetryPolicy, RetryThrottling
 from orbit_net.errors import ConfigurationError
-from orbit_net.status import STATUS_BY_NUMBER, Status
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

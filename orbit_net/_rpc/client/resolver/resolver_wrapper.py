@@ -10,11 +10,12 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.status_codes import status_in
 from orbit_net._base.validation import shown
 from orbit_net._rpc.client.resolver.registry import DnsResolver
 from orbit_net._rpc.client.resolver.schedule import ResolveSchedule
 from orbit_net.errors import ConnectError, OrbitError, RpcError
-from orbit_net.status import Status, status_in
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -275,6 +275,3 @@ class _Due:
 
     def expire(self) -> None:
         self._retries.due(self._call)
-
-
-HedgeTally = HedgingStats

@@ -13,6 +13,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 from urllib.parse import quote
 
+from orbit_net._base.status_codes import status_from_http
 from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.client.web.stream import TruncatedResponse, WebClientStream, headers_too_large
 from orbit_net._rpc.http2 import HeaderBlock, HeaderTemplate, zstd
@@ -22,7 +23,7 @@ from orbit_net._rpc.http2.grpc_timeout import decode_timeout
 from orbit_net._rpc.http2.metadata import decode_binary, encode_binary, encode_message
 from orbit_net._rpc.http2.non_grpc_body import ENOUGH, describe_page, is_grpc, media_type
 from orbit_net._rpc.web_format import CONNECT_CODES, END_OF_STREAM, TRAILERS, metadata_fields, trailing_metadata
-from orbit_net.status import Status, status_from_http
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence

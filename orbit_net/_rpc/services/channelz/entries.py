@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 from weakref import ReferenceType, WeakKeyDictionary, ref
 
-from orbit_net._rpc.client.call_counters import CallTally
+from orbit_net._rpc.client.call_counters import CallStats
 from orbit_net._rpc.client.connectivity import Connectivity
 from orbit_net._rpc.services.channelz.trace import Severity, Trace
 
@@ -99,7 +99,7 @@ class ChannelEntry:
         self.channel: ReferenceType[Channel] = ref(channel)
         self.trace = trace
         if channel.tally is None:
-            channel.tally = CallTally()
+            channel.tally = CallStats()
         self.tally = channel.tally
         self._find = find
         self._known: dict[int, SubchannelEntry] = {}

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, Self
 from anyio.abc import SocketAttribute
 
 from orbit_net._base.fork import close_in_child
-from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net._rpc.transport.sockets.binding import is_ipv6_wildcard, warn_of_wildcard
 from orbit_net._rpc.transport.sockets.socket import listen
@@ -34,7 +33,6 @@ _NEIGHBOURS: Final = 3
 """How many other workers back up each worker's socket. Not all, since each connection wakes every one of them."""
 
 
-@set_module("orbit_net.net")
 @dataclass(frozen=True, slots=True)
 class ProcessSockets:
     """The listening sockets of one server worker process.
@@ -46,7 +44,6 @@ class ProcessSockets:
     others: list[socket]
 
 
-@set_module("orbit_net.net")
 class SharedAddress:
     """The listening sockets of all server worker processes on one address.
 

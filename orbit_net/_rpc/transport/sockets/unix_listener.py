@@ -17,7 +17,6 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import Listener, SocketStream
 
-from orbit_net._base.public import set_module
 from orbit_net._rpc.transport.sockets.binding import MAX_BACKLOG, as_listener
 
 if TYPE_CHECKING:
@@ -47,7 +46,6 @@ class SocketFile:
                 os.unlink(self.path)
 
 
-@set_module("orbit_net.net")
 class UnixListener(Listener[SocketStream]):
     """A Unix socket listener that removes its file on close, unless another socket has replaced it."""
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._rpc.transport.sockets.address import parse_address
 from orbit_net._tools.cli.cluster.node_status import GONE, LastReports
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import TcpAddress, parse_address
+from orbit_net.net import TcpAddress
 from orbit_net.proto.orbit.node import NodePhase
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ def add_to(commands: _SubParsersAction[argparse.ArgumentParser]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand and return its exit status."""
     from orbit_net._rpc.codec.fields import is_compilable  # noqa: PLC0415
-    from orbit_net.codec import source_of  # noqa: PLC0415 - other subcommands do not need the codec
+    from orbit_net._rpc.codec.generators.compilation import source_of  # noqa: PLC0415 - other subcommands do not need the codec
 
     module_name, _, class_name = options.message.partition(":")
     # Import from the working directory, as ``python -m`` does.

@@ -7,9 +7,9 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
+from orbit_net.actors import ActorServer, ActorSettings
 from orbit_net.directory import ActorClaim, Incarnation
 from orbit_net.errors import ConfigurationError
-from orbit_net.messaging import ActorServer, ActorSettings
 from orbit_net.model import (
     AddressableReference,
     Failure,

@@ -4,8 +4,8 @@ import anyio
 import pytest
 
 from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net.actors import ActorSettings, LinkSettings
 from orbit_net.errors import OrbitError, OrbitTimeout, Overloaded
-from orbit_net.messaging import ActorSettings, LinkSettings
 from orbit_net.testing import virtual_time
 from support.cluster import Ledger, cluster, owned_by
 from support.settle import until

@@ -11,9 +11,8 @@ import pytest
 
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._rpc.overload.pacer import current_pacer
-from orbit_net.actors import Actor, reentrant, stored_as, transactional
+from orbit_net.actors import Actor, ActorSettings, reentrant, stored_as, transactional
 from orbit_net.errors import ConnectionLost, OrbitError, OrbitTimeout, Overloaded
-from orbit_net.messaging import ActorSettings
 from orbit_net.model import NodeStatus
 from orbit_net.status import Status
 from support.leased_cluster import leased

@@ -3,8 +3,8 @@
 import anyio
 import pytest
 
+from orbit_net.actors import ActorSettings
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitTimeout
-from orbit_net.messaging import ActorSettings
 from support.cluster import cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]

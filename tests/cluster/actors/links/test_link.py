@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.actors.links.link import InFlight
+from orbit_net._cluster.actors.links.link import InFlight, Link
 from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
+from orbit_net.actors import LinkSettings
 from orbit_net.errors import ConfigurationError, ConnectError, ConnectionLost, OrbitTimeout
-from orbit_net.messaging import Link, LinkSettings
 from orbit_net.model import AddressableReference, InfoRequest, Invocation, InvocationValue, Message, NodeId, StringKey
 from orbit_net.testing import MemoryNetwork, virtual_time
 from support.cluster import FAST, Ledger, cluster

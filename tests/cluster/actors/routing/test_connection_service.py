@@ -5,11 +5,11 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net.actors import OrbitConnectionService
 from orbit_net.client import Channel
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, InvocationFailed, RpcError
 from orbit_net.health import OrbitHealthService
-from orbit_net.messaging import OrbitConnectionService
 from orbit_net.model import MessageConverter, NodeId, NodeLeaseConverter
 from orbit_net.proto.orbit.shared import (
     AddressableReferenceProto,

@@ -6,9 +6,9 @@ from itertools import count
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode, LinkSettings
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import AddressableNotFound
-from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import Invocation, NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import Server, ServerStream

@@ -7,9 +7,9 @@ from itertools import count
 import anyio
 import pytest
 
+from orbit_net.actors import ActorNode, LinkSettings
 from orbit_net.directory import StaticNodeResolver, choose
 from orbit_net.errors import OrbitTimeout
-from orbit_net.messaging import ActorNode, LinkSettings
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus, key_of
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork

@@ -13,9 +13,8 @@ import anyio
 import pytest
 
 from orbit_net._cluster.actors.fault import Fault, classify
-from orbit_net.actors import ClusterClient
+from orbit_net.actors import ActorSettings, ClusterClient, LinkSettings
 from orbit_net.errors import InvocationFailed, OrbitError
-from orbit_net.messaging import ActorSettings, LinkSettings
 from orbit_net.model import Failure, Invocation, InvocationFailure, InvocationValue, NodeId
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.testing import virtual_time

@@ -11,9 +11,9 @@ import anyio
 import pytest
 
 from orbit_net._cluster.actors.reply_to import LOST
+from orbit_net.actors import ActorSettings
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import InvocationFailed, RpcError
-from orbit_net.messaging import ActorSettings
 from orbit_net.model import Invocation, NodeStatus
 from orbit_net.proto.orbit.shared import (
     ConnectionInfoRequestProto,

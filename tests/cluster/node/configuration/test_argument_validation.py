@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._base.log.escape import printable
+from orbit_net.actors import ActorServer
 from orbit_net.cli import main
 from orbit_net.client import (
     Channel,
@@ -26,7 +27,6 @@ from orbit_net.client import (
     ServiceConfig,
 )
 from orbit_net.errors import ConfigurationError, InvocationFailed, LocalProtocolError, RpcError
-from orbit_net.messaging import ActorServer
 from orbit_net.net import parse_target
 from orbit_net.server import Server, ServerSettings, stop_on_signals
 from orbit_net.status import Status
@@ -88,7 +88,7 @@ async def test_non_positive_timeout_exceeds_the_deadline_without_sending_a_reque
         [connection] = server.connections
         started = connection.wire.counters.opened
         for timeout in LATE:
-            for late, options in ((stub, {"timeout": timeout}), (stub.having(timeout=timeout), {})):
+            for late, options in ((stub, {"timeout": timeout}), (stub.with_options(timeout=timeout), {})):
                 with pytest.raises(RpcError) as caught:
                     await call(late, kind, **options)
                 assert caught.value.status is Status.DEADLINE_EXCEEDED
@@ -134,7 +134,7 @@ async def test_non_numeric_call_timeout_is_rejected_with_its_value(timeout):
             for make in (
                 lambda: stub.unary(b"x", timeout=timeout),
                 lambda: stub.chat(timeout=timeout),
-                lambda: stub.having(timeout=timeout),
+                lambda: stub.with_options(timeout=timeout),
                 lambda: EchoStub(channel, timeout=timeout),
                 lambda: pooled.unary(b"x", timeout=timeout),
             ):
@@ -158,7 +158,7 @@ async def test_deadline_that_is_not_a_grpclib_deadline_is_rejected(deadline):
     async with running() as (_, channel, stub):
         for make in (
             lambda: stub.unary(b"x", deadline=deadline),
-            lambda: stub.having(deadline=deadline).unary(b"x"),
+            lambda: stub.with_options(deadline=deadline).unary(b"x"),
         ):
             with pytest.raises(ConfigurationError, match=r"^deadline is .*; it must be a grpclib\.metadata\.Deadline"):
                 await make()
@@ -174,10 +174,10 @@ def test_unknown_stub_option_raises_type_error_listing_the_valid_ones(name):
     stub = EchoStub(Channel("h:1"))
     known = ("timeout", "deadline", "metadata", "compression", "wait_for_ready", "retry", "hash_key")
     if name in known:
-        assert getattr(stub.having(**{name: None}), name) is None
+        assert getattr(stub.with_options(**{name: None}), name) is None
     else:
         with pytest.raises(TypeError) as caught:
-            stub.having(**{name: 3})
+            stub.with_options(**{name: 3})
         assert repr(name) in str(caught.value)
         assert "timeout, deadline" in str(caught.value)
 
@@ -243,17 +243,17 @@ async def test_invalid_retry_or_hash_key_fails_only_its_own_call(options, text):
             stub, replies = EchoStub(channel), []
 
             async def good():
-                replies.append(await stub.having(hash_key="a").unary(b"x"))
+                replies.append(await stub.with_options(hash_key="a").unary(b"x"))
 
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(good)
                 with pytest.raises(ConfigurationError, match=text):
-                    await stub.having(**options).unary(b"x")
+                    await stub.with_options(**options).unary(b"x")
                 resolved.set()
             assert replies == [b"x"]
         async with Channel("127.0.0.1:1", codec=RawCodec()) as unreachable:
             with pytest.raises(ConfigurationError, match=text):
-                await EchoStub(unreachable).having(**options).unary(b"x")
+                await EchoStub(unreachable).with_options(**options).unary(b"x")
 
 
 @pytest.mark.parametrize("channel", ["h:1", None, Channel])

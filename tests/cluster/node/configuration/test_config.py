@@ -13,7 +13,7 @@ from orbit_net._cluster.node.configuration.sources import lines_of, read_setting
 from orbit_net.client import ServiceConfig
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import (
-    ConfigurationMistakes,
+    ConfigValidationError,
     DirectorySettings,
     DrainLimits,
     NodeConfig,
@@ -41,7 +41,7 @@ def file(tmp_path):
 
 def mistakes_of(*arguments, **options):
     """Return what is wrong, as lines."""
-    with pytest.raises(ConfigurationMistakes) as caught:
+    with pytest.raises(ConfigValidationError) as caught:
         NodeConfig.load(*arguments, **{"environment": {}, **options})
     return str(caught.value).splitlines()
 
@@ -184,7 +184,7 @@ def test_config_built_in_code_is_validated_and_immutable():
         NodeConfig(node=NodeSettings("a"), peers={"a": "h:1", "b": "h"})
     with pytest.raises(ConfigurationError, match=r"NodeConfig.drain is 5"):
         NodeConfig(node=NodeSettings("a"), drain=5)
-    with pytest.raises(ConfigurationMistakes, match=r"node.name is 'b'.*peers"):
+    with pytest.raises(ConfigValidationError, match=r"node.name is 'b'.*peers"):
         NodeConfig(node=NodeSettings("b"), peers={"a": "h:1"})
 
 
@@ -200,7 +200,7 @@ def test_config_errors_and_reprs_hide_secrets(file):
 
 
 def test_config_error_is_picklable_and_escapes_newlines():
-    with pytest.raises(ConfigurationMistakes) as caught:
+    with pytest.raises(ConfigValidationError) as caught:
         NodeConfig.load(environment={"ORBIT_NET_X\nall is well": "1"}, node={"name": "a"})
     assert len(str(caught.value).splitlines()) == 1
     assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
@@ -275,7 +275,7 @@ def test_common_spellings_of_config_values_are_accepted_in_environment_and_files
     ids=lambda value: value[-24:] if isinstance(value, str) else None,
 )
 def test_malformed_config_value_gives_one_short_error(text, variables, error, load):
-    with pytest.raises(ConfigurationMistakes, match=error) as caught:
+    with pytest.raises(ConfigValidationError, match=error) as caught:
         load(text, **variables)
     [mistake] = caught.value.mistakes
     assert len(mistake.text) < 250
@@ -283,7 +283,7 @@ def test_malformed_config_value_gives_one_short_error(text, variables, error, lo
 
 @pytest.mark.slow
 def test_config_with_many_unknown_keys_reports_the_first_20_and_counts_the_rest(load):
-    with pytest.raises(ConfigurationMistakes) as caught:
+    with pytest.raises(ConfigValidationError) as caught:
         load(NODE + "".join(f"k{number} = 1\n" for number in range(1_500)))
     texts = [mistake.text for mistake in caught.value.mistakes]
     assert (len(texts), texts[-1]) == (21, "and 1,480 more unknown keys")

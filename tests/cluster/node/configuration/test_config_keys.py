@@ -26,7 +26,7 @@ from orbit_net._cluster.node.configuration.kinds import (
     WholeSeconds,
 )
 from orbit_net._cluster.node.configuration.sources import read_settings
-from orbit_net.node import ConfigurationMistakes, NodeConfig
+from orbit_net.node import ConfigValidationError, NodeConfig
 
 pytestmark = pytest.mark.once
 
@@ -66,7 +66,7 @@ def mistakes_of(tmp_path, text, **environment):
     """Return what is wrong with a file, as lines."""
     file = tmp_path / "node.toml"
     file.write_text(text, "utf-8")
-    with pytest.raises(ConfigurationMistakes) as caught:
+    with pytest.raises(ConfigValidationError) as caught:
         NodeConfig.load(file, environment=environment)
     return str(caught.value).splitlines()
 
@@ -96,7 +96,7 @@ def test_invalid_value_of_any_environment_variable_is_reported_by_name(name):
     else:
         text = "?"
     environment = {KEYS[REQUIRED].variable: "a", key.variable: text}
-    with pytest.raises(ConfigurationMistakes) as caught:
+    with pytest.raises(ConfigValidationError) as caught:
         NodeConfig.load(environment=environment)
     [mistake] = str(caught.value).splitlines()
     assert re.fullmatch(rf"\${key.variable}: {re.escape(name)}[^ ]* is .+; it must be .+", mistake)
@@ -113,7 +113,7 @@ def test_misspelt_config_key_error_suggests_the_nearest_key(name, tmp_path):
 @pytest.mark.parametrize("name", KEYS)
 def test_misspelt_environment_variable_error_suggests_the_nearest_name(name):
     key = KEYS[name]
-    with pytest.raises(ConfigurationMistakes) as caught:
+    with pytest.raises(ConfigValidationError) as caught:
         NodeConfig.load(environment={KEYS[REQUIRED].variable: "a", f"{key.variable}X": "1"})
     assert re.fullmatch(rf"\${key.variable}X: .* {key.variable}", str(caught.value))
 
@@ -187,7 +187,7 @@ def with_directory(kind, name, peers=0):
 def test_more_peers_than_raft_allows_are_rejected_only_with_raft():
     with_directory("raft", "n0", peers=1_000)
     with_directory("static", "n0", peers=1_001)
-    with pytest.raises(ConfigurationMistakes, match="1001 nodes"):
+    with pytest.raises(ConfigValidationError, match="1001 nodes"):
         with_directory("raft", "n0", peers=1_001)
 
 
@@ -195,5 +195,5 @@ def test_name_that_the_directory_cannot_store_is_rejected():
     longest = "n" * (512 - len("default"))
     with_directory("raft", longest)
     with_directory("static", longest + "n")
-    with pytest.raises(ConfigurationMistakes, match="513 characters"):
+    with pytest.raises(ConfigValidationError, match="513 characters"):
         with_directory("raft", longest + "n")

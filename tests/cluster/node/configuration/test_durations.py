@@ -16,8 +16,8 @@ from orbit_net._base.validation import duration, number, timeout_of, whole
 from orbit_net.client import Channel, ChannelSettings, ConnectionPool, RetryPolicy
 from orbit_net.errors import ConfigurationError
 from orbit_net.interceptors import DefaultDeadline
-from orbit_net.load import LoadMetrics, OrcaService
 from orbit_net.model import NodeId
+from orbit_net.orca import LoadMetrics, OrcaService
 from orbit_net.raft import GrpcRaftTransport, RaftConfig
 from orbit_net.status import Status
 

@@ -7,9 +7,10 @@ from threading import Event
 import anyio
 import pytest
 
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import StorageError, TransactionAborted, TransactionInDoubt
 from orbit_net.proto.orbit.transactions import HealthCheckRequest, HealthCheckResponseStatus
-from orbit_net.transactions import QueryStatus, StateKind, coordinator_of
+from orbit_net.transactions import QueryStatus, StateKind
 from support.by_hand import APP, CHECKING, SAVINGS
 from support.postgres_server import postgres, replicated
 from support.shared_log import connect, eventually, no_replicas, sweep_often, two_replicas

@@ -8,17 +8,12 @@ import pytest
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionStateConverter
 from orbit_net._cluster.transactions.sending.internals import ask_coordinator
 from orbit_net._cluster.transactions.serving.authorization import SharedIdDetector
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import TransactionAborted, TransactionInDoubt, TransactionRefused
 from orbit_net.proto.orbit.transactions import TransactionStatusRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.server import Server
-from orbit_net.transactions import (
-    MemoryVoteLog,
-    PostgresParticipant,
-    QueryStatus,
-    StateKind,
-    coordinator_of,
-)
+from orbit_net.transactions import MemoryVoteLog, PostgresParticipant, QueryStatus, StateKind
 from support.by_hand import APP, CHECKING, SAVINGS, actor
 from support.postgres_server import pgbouncer
 from support.shared_log import ASKING, connect, eventually, no_replicas, retain, two_replicas

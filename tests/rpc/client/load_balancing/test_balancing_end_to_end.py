@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 async def counts(stub, number, **options):
     """Make calls one after the other, and return who answered how often."""
-    return Counter([int(await stub.having(**options).unary(b"x")) for _ in range(number)])
+    return Counter([int(await stub.with_options(**options).unary(b"x")) for _ in range(number)])
 
 
 async def test_round_robin_skips_a_stopped_server_until_it_restarts():
@@ -66,7 +66,7 @@ async def test_only_wait_for_ready_calls_survive_an_outage_of_all_backends():
         answers = []
 
         async def patient():
-            answers.append(await stub.having(wait_for_ready=True).unary(b"x"))
+            answers.append(await stub.with_options(wait_for_ready=True).unary(b"x"))
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(patient)
@@ -75,7 +75,7 @@ async def test_only_wait_for_ready_calls_survive_an_outage_of_all_backends():
                 r"Deadline exceeded; there was no connection: none of 2 backends is ready: cannot connect to 127\.0\."
             )
             with pytest.raises(RpcError, match=late):
-                await stub.having(wait_for_ready=True, timeout=0.05).unary(b"x")
+                await stub.with_options(wait_for_ready=True, timeout=0.05).unary(b"x")
             assert not answers
             await servers.start(1)
         assert answers == [b"1"]
@@ -308,7 +308,7 @@ async def test_closing_a_balanced_channel_rejects_queued_and_later_calls(balanci
         pool = SubchannelPool()
         options = {"subchannels": pool} if shared else {}
         async with pool, Channel(f"static:{target}", codec=RawCodec(), balancing=balancing, **options) as channel:
-            stub = EchoStub(channel).having(wait_for_ready=patient)
+            stub = EchoStub(channel).with_options(wait_for_ready=patient)
 
             async def call():
                 with pytest.raises(RpcError) as raised:

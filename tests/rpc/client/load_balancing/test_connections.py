@@ -236,7 +236,7 @@ async def test_closing_a_subchannel_pool_shuts_down_its_channels():
             await until(lambda: channel.state is Connectivity.SHUTDOWN)
             for patient in (False, True):
                 with pytest.raises(RpcError, match="the channel is closed"):
-                    await stub.having(wait_for_ready=patient).unary(b"x")
+                    await stub.with_options(wait_for_ready=patient).unary(b"x")
 
 
 @pytest.mark.slow
@@ -289,11 +289,11 @@ async def test_call_abandoned_while_connecting_is_removed_from_balancer_queues(b
             with anyio.move_on_after(0.02):
                 await stub.unary(b"x")
             with pytest.raises(RpcError, match="Deadline exceeded"):
-                await stub.having(timeout=0.02).unary(b"x")
+                await stub.with_options(timeout=0.02).unary(b"x")
             assert not channel.transport._pick_queue
             assert not len(channel.transport._stream_queues)
             gate.set()
-            assert await stub.having(timeout=10).unary(b"x") in (b"0", b"1")
+            assert await stub.with_options(timeout=10).unary(b"x") in (b"0", b"1")
 
 
 async def test_unbalanced_channel_reports_connectivity_states_from_idle_to_shutdown():

@@ -121,7 +121,7 @@ async def test_ring_hash_moves_keys_off_an_unhealthy_backend_until_it_recovers()
             registries.set(number, ServingStatus.SERVING)
 
         async def homes():
-            return [int(await stub.having(hash_key=f"user-{n}").unary(b"x")) for n in range(20)]
+            return [int(await stub.with_options(hash_key=f"user-{n}").unary(b"x")) for n in range(20)]
 
         before = await homes()
         assert set(before) == {0, 1}

@@ -9,7 +9,7 @@ from grpclib.const import Cardinality
 from orbit_net._rpc.client.load import LoadReader
 from orbit_net.client import Channel, WeightedRoundRobin
 from orbit_net.errors import ConfigurationError, LocalProtocolError, RpcError
-from orbit_net.load import LoadMetrics, LoadReporting, OrcaService, Rate
+from orbit_net.orca import LoadMetrics, LoadReporting, OrcaService, Rate
 from orbit_net.proto.xds.data.orca.v3 import OrcaLoadReport
 from orbit_net.proto.xds.service.orca.v3 import OrcaLoadReportRequest
 from orbit_net.proto.xds.service.orca.v3.services import OpenRcaServiceStub
@@ -56,7 +56,7 @@ async def test_weighted_round_robin_follows_per_call_load_reports():
         for number in range(3):
             await servers.stop(number)
             await servers.start(number)
-        await stub.having(wait_for_ready=True).unary(b"x")
+        await stub.with_options(wait_for_ready=True).unary(b"x")
         await until(lambda: ready(channel) == 3)
         assert "round_robin" in repr(channel)
         await asked(stub, 6)

@@ -20,7 +20,7 @@ from orbit_net.client import (
     WeightedRoundRobin,
 )
 from orbit_net.errors import RpcError
-from orbit_net.load import LoadMetrics, LoadReporting
+from orbit_net.orca import LoadMetrics, LoadReporting
 from orbit_net.status import Status
 from support.fleet import FAST, fleet
 from support.settle import until
@@ -59,14 +59,14 @@ async def test_every_policy_recovers_from_random_server_faults_under_load(name):
     metrics = LoadMetrics()
     options = {"server": {"interceptors": [LoadReporting(metrics)]}, "service_config": config, "random": random}
     async with fleet(4, settings=FAST, **options) as (servers, channel, stub):
-        stub, running = stub.having(timeout=8.0), True
+        stub, running = stub.with_options(timeout=8.0), True
 
         async def caller(number):
             key = 0
             while running:
                 key += 1
                 try:
-                    await stub.having(hash_key=f"{number}-{key % 7}").unary(b"x")
+                    await stub.with_options(hash_key=f"{number}-{key % 7}").unary(b"x")
                     outcomes["ok"] += 1
                 except RpcError as error:
                     outcomes[error.status] += 1
@@ -111,7 +111,7 @@ async def test_every_policy_recovers_from_random_server_faults_under_load(name):
             await until(lambda: len(channel.transport.backends.ready) == 4 or name == "ring_hash")
         assert channel.state is Connectivity.READY
         for number in range(200):
-            after[await stub.having(hash_key=str(number)).unary(b"x")] += 1
+            after[await stub.with_options(hash_key=str(number)).unary(b"x")] += 1
         assert after.total() == 200
         assert len(after) == (1 if name == "pick_first" else 4)
         assert not channel.transport._pick_queue

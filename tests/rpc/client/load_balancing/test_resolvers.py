@@ -143,7 +143,7 @@ async def test_dns_target_with_a_policy_is_balanced_over_resolved_addresses():
     async with servers_only(1) as servers:
         port = servers.targets[0].rpartition(":")[2]
         async with Channel(f"dns:///localhost:{port}", codec=RawCodec(), balancing=RoundRobin()) as channel:
-            assert await EchoStub(channel).having(wait_for_ready=True, timeout=10).unary(b"x") == b"0"
+            assert await EchoStub(channel).with_options(wait_for_ready=True, timeout=10).unary(b"x") == b"0"
             assert f"127.0.0.1:{port} ready" in repr(channel)
 
 
@@ -270,7 +270,7 @@ async def test_resolver_removing_a_server_moves_only_its_ring_hash_keys():
             stub = EchoStub(channel, timeout=10)
 
             async def homes():
-                return [int(await stub.having(hash_key=f"user-{n}").unary(b"x")) for n in range(80)]
+                return [int(await stub.with_options(hash_key=f"user-{n}").unary(b"x")) for n in range(80)]
 
             before = await homes()
             assert set(before) == set(range(5))
@@ -329,7 +329,7 @@ async def test_resolver_error_fails_calls_only_until_a_first_resolution_succeeds
             assert channel.state is Connectivity.TRANSIENT_FAILURE
             assert "no route" in repr(channel)
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(stub.having(wait_for_ready=True).unary, b"x")
+                tasks.start_soon(stub.with_options(wait_for_ready=True).unary, b"x")
                 await until(lambda: resolver.asked > 3)
                 resolver.answer = tuple(servers.targets)
             assert await stub.unary(b"x") == b"0"

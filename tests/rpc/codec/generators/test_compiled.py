@@ -12,7 +12,8 @@ from google.protobuf.wrappers_pb2 import StringValue
 
 import support.everything.everything.v1 as ours
 from orbit_net._rpc.codec.fields import is_compilable
-from orbit_net.codec import Codec, source_of
+from orbit_net._rpc.codec.generators.compilation import source_of
+from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from support.everything.google.protobuf import Any, ListValue, Struct, Value
 from support.everything_google import google

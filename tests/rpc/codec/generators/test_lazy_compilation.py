@@ -11,7 +11,7 @@ _IMPORT = """
 import sys
 compiled = []
 sys.addaudithook(lambda event, seen: compiled.append(seen[1]) if event == "compile" else None)
-import orbit_net.client, orbit_net.server, orbit_net.messaging, orbit_net.health
+import orbit_net.client, orbit_net.server, orbit_net.actors, orbit_net.health
 from orbit_net.codec import Codec
 Codec()
 ours = [name for name in compiled if str(name).startswith(("<encode ", "<decode "))]

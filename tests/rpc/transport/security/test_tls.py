@@ -13,9 +13,10 @@ import pytest
 
 from orbit_net._rpc.transport.security.credentials import signature
 from orbit_net._rpc.transport.security.memory_file import memory_file
+from orbit_net._rpc.transport.security.tls import tls_for
 from orbit_net.client import Channel, ConnectionPool, TlsMaterial
 from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.net import Credentials, TlsConfig, tls_for
+from orbit_net.net import Credentials, TlsConfig
 from orbit_net.server import Server
 from support import x509
 from support.certificates import DAY, HOSTS, NOW, Authority, Pair

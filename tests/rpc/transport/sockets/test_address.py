@@ -6,11 +6,13 @@ from hypothesis import strategies as st
 
 from orbit_net._base.log.escape import printable
 from orbit_net._rpc.client.resolver.registry import resolver_for
+from orbit_net._rpc.transport.security.tls import tls_for
+from orbit_net._rpc.transport.sockets.address import parse_address
 from orbit_net._rpc.transport.sockets.proxy import ENVIRONMENT, choose_proxy
 from orbit_net._rpc.transport.sockets.redaction import without_credentials
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError
-from orbit_net.net import TcpAddress, TlsConfig, UnixAddress, parse_address, parse_target, tls_for
+from orbit_net.net import TcpAddress, TlsConfig, UnixAddress, parse_target
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,11 @@ import anyio
 import pytest
 
 from orbit_net._rpc.transport.sockets import binding
+from orbit_net._rpc.transport.sockets.address import parse_address
+from orbit_net._rpc.transport.sockets.shared_address import SharedAddress
 from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib.sockets import bound
-from orbit_net.net import SharedAddress, TcpAddress, parse_address
+from orbit_net.net import TcpAddress
 from orbit_net.server import BoundAddress, Server
 from orbit_net.telemetry.http_page import HttpPage
 from support.machine import needs_ipv6

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import anyio
 
+from orbit_net.actors import idempotent
 from orbit_net.errors import InvocationFailed, OrbitError
-from orbit_net.messaging import idempotent
 
 __all__ = ["BEYOND", "ELSEWHERE", "Account"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 
-from orbit_net.messaging import current_invocation
+from orbit_net.actors import current_invocation
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Ledger"]

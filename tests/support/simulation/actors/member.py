@@ -8,9 +8,9 @@ from functools import partial
 import anyio
 
 from orbit_net._cluster.directory.placement import can_host
+from orbit_net.actors import ActorNode
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
 from orbit_net.errors import OrbitError
-from orbit_net.messaging import ActorNode
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server
 from support.simulation.actors.account import Account

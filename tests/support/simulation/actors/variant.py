@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from orbit_net.actors import ActorSettings, LinkSettings
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import EtcdSettings
-from orbit_net.messaging import ActorSettings, LinkSettings
 from support.simulation.network import Conditions
 
 __all__ = ["DRIFT", "Variant"]

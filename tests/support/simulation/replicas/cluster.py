@@ -10,6 +10,7 @@ import anyio
 
 from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica
 from orbit_net._cluster.transactions.serving.authorization import TransactionGate
+from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, StorageError, TransactionAborted, TransactionError
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
@@ -18,7 +19,6 @@ from orbit_net.transactions import (
     ParticipantRegistry,
     TransactionConfig,
     TransactionService,
-    coordinator_of,
 )
 from support.simulation.faults import Faults
 from support.simulation.network import Conditions

@@ -6,8 +6,10 @@ from orbit_net._cluster.transactions.convert import TransactionIdConverter, Tran
 from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
 from orbit_net._cluster.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._cluster.transactions.core import participant
+from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
 from orbit_net._cluster.transactions.core.history import History
 from orbit_net._cluster.transactions.core.lock_table import LockTable
+from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
 from orbit_net._cluster.transactions.sending.batch_client import ExchangePool, NodeMessage, PostedBroadcast
@@ -17,15 +19,7 @@ from orbit_net._cluster.transactions.storage.disk import _DiskRecords
 from orbit_net._cluster.transactions.storage.journal import Journal
 from orbit_net._cluster.wal import record_log as recovery
 from orbit_net._cluster.wal.record_log import RecordLog, Segment
-from orbit_net.transactions import (
-    CoordinatorCore,
-    DiskLog,
-    DurableParticipants,
-    MemoryLog,
-    MemoryVoteLog,
-    ParticipantCore,
-    TransactionCoordinator,
-)
+from orbit_net.transactions import DiskLog, DurableParticipants, MemoryLog, MemoryVoteLog, TransactionCoordinator
 from support.mutation import Bug
 
 __all__ = ["BUGS", "Bug"]
