@@ -15,8 +15,10 @@ from grpclib.client import UnaryStreamMethod, UnaryUnaryMethod
 from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError
 
-from orbit_net import client, grpcio, messaging, raft, transactions
+from orbit_net import client, grpcio, raft, transactions
 from orbit_net import orbit_rs as orbit
+from orbit_net._cluster.actors.links.link import Link
+from orbit_net.actors import ActorNode, ActorRef
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError
 from orbit_net.grpclib.client import Channel as GrpclibChannel
@@ -47,8 +49,8 @@ CLASSES = {
     "stream_unary": grpcio.aio.StreamUnaryCall,
     "stream_stream": grpcio.aio.StreamStreamCall,
     "Link": Link,
-    "ActorNode": actors.ActorNode,
-    "ActorRef": actors.ActorRef,
+    "ActorNode": ActorNode,
+    "ActorRef": ActorRef,
     "Sender": orbit.GrpcTransactionMessageSender,
     "Coordinator": transactions.TransactionCoordinator,
     "OpenTransaction": transactions.OpenTransaction,
@@ -254,7 +256,7 @@ async def link(way):
 
 @asynccontextmanager
 async def actors(way):
-    async with actors.ActorNode(A, directory(way), connector=refuse) as node:
+    async with ActorNode(A, directory(way), connector=refuse) as node:
         if way == "closed":
             await node.aclose()
         ref = node.ref("Account", "ann", timeout=timeout_for(way))

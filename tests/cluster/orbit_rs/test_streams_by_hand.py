@@ -99,13 +99,9 @@ async def test_client_that_asks_for_the_node_id_first_is_not_taken_for_a_link():
             _ = [reply async for reply in stub.open_stream(messages)]
 
 
-@pytest.mark.parametrize(
-    ("strict", "half_closes", "expected"),
-    [(False, False, Status.OK), (False, True, Status.OK), (True, False, Status.UNAVAILABLE), (True, True, Status.OK)],
-)
-async def test_drain_ends_an_answered_stream_with_ok_unless_it_is_strict_and_open(strict, half_closes, expected):
-    options = {"strict_drain": True} if strict else {}
-    async with serving(Jobs().invoke, max_in_flight=1, **options) as (stub, site), anyio.create_task_group() as tasks:
+@pytest.mark.parametrize(("half_closes", "expected"), [(False, Status.UNAVAILABLE), (True, Status.OK)])
+async def test_drain_ends_an_answered_stream_with_ok_only_if_it_is_half_closed(half_closes, expected):
+    async with serving(Jobs().invoke, max_in_flight=1) as (stub, site), anyio.create_task_group() as tasks:
         tasks.start_soon(drain_after, 0.5, site.server)
         async with stub.open_stream() as stream:
             await stream.send_message(job(1, "run", 1, 1))
@@ -144,7 +140,7 @@ async def test_link_learns_which_invocations_a_drain_has_left_unread(greeting):
         call.on_end(lambda status, _: statuses.append(status))
         await proceed(call)
 
-    async with serving(jobs.invoke, max_in_flight=2, strict_drain=True) as (_, site):
+    async with serving(jobs.invoke, max_in_flight=2) as (_, site):
         options = {"settings": LinkSettings(greeting=greeting), "connector": site.connector, "interceptors": [observe]}
         async with Link(orbit.NodeId("n2"), WORKER, "worker:1", **options) as link, anyio.create_task_group() as tasks:
             tasks.start_soon(drain_after, 0.5, site.server)
@@ -434,7 +430,6 @@ async def test_stream_with_its_own_traceparent_gets_no_second_one():
             assert await read_all(stream) == ({1: [own]}, Status.OK)
 
 
-async def test_service_with_a_str_as_its_node_id_warns(caplog):
-    orbit.OrbitConnectionService("worker", Jobs().invoke)
-    [warning] = warnings_of(caplog)
-    assert "NodeId('worker')" in warning
+def test_service_with_a_str_as_its_node_id_is_refused():
+    with pytest.raises(orbit.ConfigurationError, match="node_id is 'worker'; it must be a NodeId"):
+        orbit.OrbitConnectionService("worker", Jobs().invoke)

@@ -23,7 +23,6 @@ import anyio.lowlevel
 from orbit_net._base.aio.closing import Caller, run_close, working_task
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import Signal, TaskOwner
-from orbit_net._base.deprecation import MISSING, take_renamed
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._cluster.actors.actor_stats import emit_rejection
@@ -396,9 +395,7 @@ class ActorServer(Openable):
 
     # --- invocations -----------------------------------------------------------------------------
 
-    def submit(
-        self, invocation: Invocation, reply_to: ReplyTo = MISSING, claim: ActorClaim | None = None, **old: ReplyTo
-    ) -> None:
+    def submit(self, invocation: Invocation, reply_to: ReplyTo, claim: ActorClaim | None = None) -> None:
         """Queue an invocation for a local actor, and activate the actor if needed. Never blocks.
 
         ``claim`` is this node's right to run the actor, as granted by the actor directory.
@@ -406,8 +403,6 @@ class ActorServer(Openable):
         ``reply_to`` gets the result. A permanent error (unknown type or method, invalid arguments, a re-entrant call)
         is an :class:`InvocationFailure`; a retryable rejection for lack of capacity is a :class:`Failure`.
         """
-        if old or reply_to is MISSING:
-            reply_to = take_renamed("ActorServer.submit", "asker", "reply_to", reply_to, old)
         reference = invocation.reference
         actor_type = self._types.get(reference.addressable_type)
         if actor_type is None:

@@ -1,6 +1,6 @@
 """Queries another node's ID, status and actors through the RPC ``ConnectionService.GetConnectionInfo``.
 
-Orbit-RS and earlier releases report only their ID: they ignore the fields that this library adds to the request.
+Orbit-RS reports only its ID: it ignores the fields that this library adds to the request.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import pytest
 from orbit_net._base.aio.short_tasks import SHARE_AFTER
 from orbit_net.actors import OrbitConnectionService, current_message
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.model import AddressableReference, AddressableReferenceConverter, NodeId, StringKey
 from orbit_net.proto.orbit.shared import InvocationRequestProto, MessageContentProto, MessageProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
@@ -145,7 +145,9 @@ async def test_callback_ends_alike_early_and_late_in_a_stream(earlier, cause, ca
                 tasks.start_soon(server.drain)
                 await turns(20)
                 finish.set()
-                assert [reply.message_id async for reply in stream] == [last]
+                assert (await stream.recv_message()).message_id == last
+                with pytest.raises(RpcError, match="shutting down"):
+                    await stream.recv_message()
         else:
             if cause == "server closes":
                 server.close()

@@ -55,7 +55,7 @@ class Calculator:
 
     @asynccontextmanager
     async def served(self, address="127.0.0.1:0", **options):
-        async with Server([OrbitConnectionService(NodeId("a"), self.invoke, strict_drain=True)], **options) as server:
+        async with Server([OrbitConnectionService(NodeId("a"), self.invoke)], **options) as server:
             await server.listen(address)
             yield server
 

@@ -186,7 +186,8 @@ async def test_stream_opened_after_finish_ends_without_waiting_for_the_peer():
     async with ChannelFor([service]) as channel:
         service.finish()
         async with ConnectionServiceStub(channel).open_stream(timeout=10) as stream:
-            assert await stream.recv_message() is None
+            with pytest.raises(RpcError, match="shutting down"):
+                await stream.recv_message()
 
 
 @pytest.mark.usefixtures("virtual_time")
@@ -288,6 +289,8 @@ async def test_request_that_a_drain_rejects_gets_the_reply_that_the_manual_quote
         await stream.send_message(invocation(2))
         text = (await stream.recv_message()).content.error.description
         actors.gate.set()
-        assert [reply.message_id async for reply in stream] == [1]
+        assert (await stream.recv_message()).message_id == 1
+        with pytest.raises(RpcError, match="shutting down"):
+            await stream.recv_message()
     assert actors.begun == 1
     assert f"`{text}`" in (Path(__file__).parents[4] / "docs/transports/streams.md").read_text("utf-8")
