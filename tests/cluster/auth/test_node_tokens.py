@@ -9,7 +9,6 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._cluster.auth.node_token import NodeToken
 from orbit_net._rpc.server import node_tokens
 from orbit_net.client import Channel, ChannelSettings, ConnectionPool, RoundRobin, SubchannelPool
 from orbit_net.errors import NetworkError, RpcError
@@ -297,20 +296,9 @@ async def test_identify_peer_overrides_the_identity_of_a_token():
         assert await status_as(B, channel) is Status.OK
 
 
-async def test_node_of_an_earlier_release_is_identified_by_its_connection(monkeypatch, caplog):
-    monkeypatch.setattr(NodeToken, "handshake_fields", lambda _: [])
-    monkeypatch.setattr(NodeToken, "attach", lambda _: None)
-    async with deployed() as deployment:
-        assert await status_as(A, await deployment.channel(A, target=deployment.target)) is Status.OK
-        assert "without a token" not in caplog.text
-        assert await status_as(A, await deployment.channel(A)) is Status.OK
-    assert "default:a has proved the cluster secret through the proxy" in caplog.text
-
-
-async def test_proxy_that_removes_the_token_admits_the_node_with_a_warning(caplog):
+async def test_handshake_is_refused_behind_a_proxy_that_removes_the_token(caplog):
     async with deployed() as deployment:
         deployment.proxy.removes = [TOKEN]
-        channel = await deployment.channel(A)
-        assert await status_as(A, channel) is Status.OK
-        assert await status_as(B, channel) is Status.PERMISSION_DENIED
-    assert "let the proxy pass orbit-node-token" in caplog.text
+        assert await status_as(A, await deployment.channel(A)) is Status.UNAVAILABLE
+        assert not deployment.service.calls
+    assert "lacks the header orbit-node-token" in caplog.text

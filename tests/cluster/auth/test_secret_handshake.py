@@ -113,7 +113,7 @@ async def test_server_without_the_cluster_secret_handshake_is_rejected_unless_ne
 async def test_replayed_or_tampered_secret_proof_is_denied(other):
     secret = ClusterSecret(OLD)
     async with ChannelFor([MembershipService(secret)]) as channel:
-        with pytest.raises(RpcError) as caught:
+        with pytest.raises(RpcError, match="invalid proof") as caught:
             async with MembershipServiceStub(channel).prove(timeout=HANG) as stream:
                 asked, own, node = (await stream.recv_message()).nonce, bytes(range(32)), str(N1)
                 if other == "older":
