@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Final, TypeAlias
 from uuid import UUID
 
-from orbit_net._base.deprecation import MISSING, RenamedMember, take_renamed
 from orbit_net._base.public import set_module
 from orbit_net.errors import ConfigurationError
 
@@ -18,25 +17,12 @@ _NO_KEY_TEXT: Final = "no-key"
 _MAX_INTEGER_LENGTH: Final = len(str(-(1 << 63)))
 
 
-def _init(self: Any, key: Any = MISSING, **old: Any) -> None:
-    """Initialize a key as its dataclass would, and accept the deprecated keyword ``value``."""
-    if old or key is MISSING:
-        key = take_renamed(type(self).__name__, "value", "key", key, old)
-    object.__setattr__(self, "key", key)
-    self.__post_init__()
-
-
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
 class StringKey:
     """An actor key that is a string, possibly empty."""
 
     key: str
-
-    value = RenamedMember("key")
-
-    if not TYPE_CHECKING:
-        __init__ = _init
 
     def __post_init__(self) -> None:
         if not isinstance(self.key, str):
@@ -53,11 +39,6 @@ class Int32Key:
 
     key: int
 
-    value = RenamedMember("key")
-
-    if not TYPE_CHECKING:
-        __init__ = _init
-
     def __post_init__(self) -> None:
         _check_integer("Int32Key", self.key, 31)
 
@@ -71,11 +52,6 @@ class Int64Key:
     """An actor key that is a signed 64-bit integer."""
 
     key: int
-
-    value = RenamedMember("key")
-
-    if not TYPE_CHECKING:
-        __init__ = _init
 
     def __post_init__(self) -> None:
         _check_integer("Int64Key", self.key, 63)

@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._cluster.directory.node_record import encode_node
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.proto.etcdserverpb import PutRequest
@@ -94,18 +93,6 @@ async def test_frequent_actor_activations_write_the_fencing_token_base_to_etcd_o
             await activate(node, str(number))
             await anyio.sleep(0.125)
         assert members.etcd.store.keys[b"/orbit/default/fence"].version == 3
-
-
-async def test_fencing_tokens_equal_etcd_revisions_while_a_node_of_an_older_release_is_registered():
-    async with directory() as (members, resolver):
-        store = members.etcd.store
-        lease = store.grant(LEASE, 0, anyio.current_time())
-        store.put(PutRequest(key=b"/orbit/default/nodes/old", value=encode_node(info("old", "Other")), lease=lease))
-        async with resolver("a") as node:
-            assert await activate(node) == store.revision
-            store.revoke(lease)
-            await until(lambda: not node.knows(NodeId("old")))
-            assert await activate(node) > 10**15
 
 
 @pytest.mark.slow(all_loops=True)

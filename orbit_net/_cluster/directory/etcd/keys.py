@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 _LONGEST_OWNER: Final = 4_096
 """Maximum size of an owner's node ID in bytes."""
 _ADDS_OFFSET: Final = b"\xc0\x3e\x01"
-"""Ends the record of a node that adds the offset to its fencing tokens: field 1000, which older nodes skip."""
+"""Ends a node's record, as field 1000. A peer of 0.12.0 adds no offset to fencing tokens while a record lacks it."""
 _EQUAL: Final = CompareCompareResult.EQUAL
 
 
@@ -61,7 +61,6 @@ class Member:
     info: NodeInfo
     lease: int
     revision: int
-    adds_offset: bool = True
 
 
 class Keys:
@@ -128,7 +127,7 @@ def _key_text(key: Key) -> str:
 
 def read_member(pair: KeyValue) -> Member:
     """Decode a node's registration. Raises :class:`DecodeError` if it is invalid."""
-    return Member(decode_node(pair.value), pair.lease, pair.mod_revision, pair.value.endswith(_ADDS_OFFSET))
+    return Member(decode_node(pair.value), pair.lease, pair.mod_revision)
 
 
 def decode_owner(value: bytes) -> NodeId | None:

@@ -331,9 +331,7 @@ class Ownership:
             return dict.fromkeys(actors, (None, 0))
         offset = decode_offset(stored.value)
         raised = raised_offset(offset, revision_of(answer), seen=seen, now=time.time())
-        # Nodes of 0.1.0 add no offset. While one is registered, the tokens of the others must not overtake its own.
-        in_use = offset or seen or all(member.adds_offset for member in self._members)
-        if raised is not None and in_use:
+        if raised is not None:
             request = read_claims(actors, fence, OffsetUpdate(fence, raised, stored.mod_revision))
             answer = await self._session.transact(request)
             found = pairs_of(answer)

@@ -159,12 +159,7 @@ def _find(target: str, connection: ConnectionOptions, identity: str) -> list[Ope
         identity = TransactionId.from_name(identity)[0].id
     request = ListTransactionsRequest(id_prefix=argument_text(identity))
     answer = _ask(target, connection, lambda stub: stub.list_transactions(request))
-    # A node of an earlier release ignores the prefix.
-    found = [one for one in answer.transactions if one.transaction_id.startswith(identity.lower())]
-    if not found and answer.more:
-        raise CommandError(
-            f"{identity} is not among the oldest transactions of {target}; upgrade the node to search all"
-        )
+    found: list[OpenTransactionReport] = answer.transactions
     if not found:
         raise CommandError(f"{target} has no unfinished transaction {identity}")
     if len({one.transaction_id for one in found}) > 1:
