@@ -2,7 +2,7 @@
 
 A history that one release has written alone cannot show that the next one misreads what the store has recorded.
 
-Every actor must be read, except in the one case under "Where 0.4 and 0.5 conflict" in ``upgrading.md``.
+Every actor must be read, except after the guess of 0.5.0 that ``upgrading.md`` describes for ``int`` to ``Decimal``.
 """
 
 import json

@@ -11,7 +11,7 @@ from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net._cluster.state.store import Write
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
-from support.purses import EUROS, balance, purse
+from support.purses import EUROS, balance, check, purse
 from support.release_deployments import AMOUNT, CONVERTED, WIDENED, deploy
 from support.releases import COMMITS, check_out, run_on
 from support.stored_actors import ACTORS
@@ -52,6 +52,36 @@ async def test_recorded_steps_accept_the_same_hook_and_reject_a_missing_one(acto
         await balance(cluster, bare)
     await cluster.restart(EUROS)
     assert await balance(cluster, EUROS) == Decimal("12.5")
+
+
+def drop_nulls(data):
+    for name in [name for name, value in data.items() if value is None]:
+        del data[name]
+
+
+WITHOUT_A_STEP = {
+    "no hook": purse(2, balance=float, fax=str),
+    "two versions": purse(3, balance=int, fax=str, note=str),
+    "invisible step": purse(2, {1: drop_nulls}, balance=int, fax=str),
+    "another field": purse(2, balance=int, email=str),
+    "step for another field": purse(2, {1: lambda data: data.update(note="old")}, balance=int, email=str, note=str),
+}
+"""0.12.0 deployed each over ``purse(balance=int, fax=str)``, and wrote ``schemas-1-optional-steps.json``."""
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("name", WITHOUT_A_STEP)
+async def test_version_that_was_deployed_without_a_step_needs_none(actor_cluster, name):
+    store, kind = MemoryStore(), WITHOUT_A_STEP[name]
+    records = json.loads(RECORDS.with_name("schemas-1-optional-steps.json").read_bytes())
+    store.apply([Write("#schema/Box", 0, 0, json.dumps(records[name]).encode())])
+    store.apply([Write("Box", 0, 0, b'{"format":1,"schema":1,"state":{"balance":1250,"fax":"1234"}}')])
+    cluster = await actor_cluster(kind, store=store)
+    for _ in range(2):
+        for reads_actors in (False, True):
+            assert await check(store, kind, kind, reads_actors=reads_actors) == ("", "")
+        assert await balance(cluster, kind) == 1250
+        await cluster.restart()
 
 
 def with_certain_step():

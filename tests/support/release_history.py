@@ -28,6 +28,8 @@ DEPLOYMENTS = 4
 """For each release. Three suffice for an idle actor that passes two steps; the fourth adds a change between them."""
 FACTOR = 10
 """A conversion changes the unit of the amount by this factor, so a step that is skipped or repeated shows."""
+HAS_OPTIONAL_STEPS = hasattr(Actor, "strict_upgrades")
+"""Up to 0.12.0, a class could get a new version without a step that names a field."""
 
 
 def new_history(seed):
@@ -53,11 +55,11 @@ def widen_amount(design, random, fresh):
 
 def widen_amount_in_a_new_version(design, random, fresh):
     widen_amount(design, random, fresh)
-    design["steps"].append(["none"])
+    design["steps"].append(["none"] if HAS_OPTIONAL_STEPS else ["replace null"])
 
 
 def forbid_null(design, random, fresh):
-    design["steps"].append([random.choice(["drop nulls", "replace null"])])
+    design["steps"].append([random.choice(["drop nulls", "replace null"]) if HAS_OPTIONAL_STEPS else "replace null"])
     design["nullable"] = False
 
 

@@ -20,7 +20,6 @@ class Wallet(Actor[Purse]):
     """Version 1 stored its amounts in cents. Versions 1 and 2 stored the owner's name as it was typed."""
 
     schema_version = 3
-    strict_upgrades = True
 
     @classmethod
     def upgrade_state(cls, data: Any, version: int) -> Any:

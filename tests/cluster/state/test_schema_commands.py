@@ -312,7 +312,7 @@ async def test_backup_from_before_a_deleted_hook_is_not_read_without_it(cli, tmp
         await cli("backup --plaintext", node.address, tmp_path / "backup")
     (tmp_path / "a").rename(tmp_path / "lost")
     await cli("snapshot restore", tmp_path / "backup", "--config", config)
-    async with started(config, bare := purses.purse(2, None, {"strict_upgrades": True}, balance=Decimal)) as node:
+    async with started(config, bare := purses.purse(2, balance=Decimal)) as node:
         with pytest.raises(InvocationFailed, match="lacks a conversion"):
             await purses.balance(node.actors, bare)
         await cli("state migrate --plaintext", node.address, "Box", status=1)

@@ -70,9 +70,7 @@ class Actor(Generic[State]):
     """
 
     schema_version: ClassVar[int] = 1
-    """Stored with the state. Raise it when old state needs :meth:`upgrade_state`."""
-    strict_upgrades: ClassVar[bool] = False
-    """Whether a record of an earlier version fails unless :meth:`upgrade_state` has a step for it."""
+    """Stored with the state. Raise it when old state needs converting, and give :meth:`upgrade_state` a step."""
 
     _orbit_owner: DurableRunner | None = None
 

@@ -17,7 +17,6 @@ from orbit_net._cluster.actors.durable.encoding.leaves import leaves_of
 from orbit_net._cluster.actors.durable.encoding.rebuilt import marking_rebuilt
 from orbit_net._cluster.actors.durable.encoding.state import StateCodec
 from orbit_net._cluster.actors.durable.encoding.tags import inlined
-from orbit_net._cluster.actors.durable.encoding.unions import FOR_OLD_PROXY
 from orbit_net._cluster.actors.durable.encoding.values import Converters
 from orbit_net.errors import ConfigurationError
 
@@ -96,8 +95,6 @@ class MethodDefinition:
             return write_json(inlined(visiting(unknown, within, "result", self._encode_result, value)))
         if self.returns_members and header.tags:
             return write_json(inlined(within("result", self._encode_result, value)))
-        if self.returns_members and (header.slot or header.transaction):
-            return write_json(visiting(FOR_OLD_PROXY, within, "result", self._encode_result, value))
         return write_json(within("result", self._encode_result, value))
 
     def decode_result(self, value: Any, keeper: Callable[[], Visitor]) -> Any:
@@ -170,7 +167,6 @@ class ActorDefinition:
         self.version: int = actor_class.schema_version
         self.has_hook = sum("upgrade_state" in vars(base) for base in actor_class.__mro__) > 1
         """Whether the class overrides ``upgrade_state``."""
-        self.is_strict = actor_class.strict_upgrades is True
         self.gaps: Sequence[GapCheck] = ()
         """A check for each conversion that the hook lacks. They depend on the store, so set them on a copy."""
         self._methods: dict[str, MethodDefinition] = {}

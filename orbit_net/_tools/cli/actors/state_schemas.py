@@ -6,22 +6,13 @@ which a node started last, and the methods of the node that is called. The metho
 reminders. Types that only other nodes host are ignored.
 
 Against a file, it reads no actors, and assumes that every recorded schema still has some. The previous release is what
-the last ``--write`` recorded, and every type in the file must be in the application. The methods of reminders are
-inferred: if a method uses ``set_reminder``, every method that it names counts. A change with the verdict *stops* is
-reported for any method.
+the last ``--write`` recorded, and every type in the file must be in the application. Any method may have reminders,
+so a change that would make them fail is a warning, and one with the verdict *stops* is an error.
 
 Actor classes that do not derive from ``Actor`` are not checked.
 
-``state check`` also runs ``upgrade_state`` on made-up data, and reports these cases:
-
-=========================================  ========================================
-The hook…                                  The check…
-=========================================  ========================================
-looks up a key that no state has           fails
-returns something that is not JSON         fails
-leaves a renamed field under its old name  warns, or fails with ``strict_upgrades``
-sets a key that the class lacks            warns, or fails with ``strict_upgrades``
-=========================================  ========================================
+``state check`` also runs ``upgrade_state`` on made-up data. It fails if the hook looks up a key that no state has,
+returns something that is not JSON, leaves a renamed field under its old name, or sets a key that the class lacks.
 """
 
 import json as json_format
@@ -63,7 +54,6 @@ SchemaFile = Annotated[
 ]
 _PROGRESS: Final = 1.0
 """Seconds between two lines of progress."""
-_TOO_OLD: Final = "is not a node, or runs orbit_net 0.3.0 or earlier, which records no schemas"
 
 
 def check(
@@ -153,16 +143,13 @@ async def _check_cluster(
         raise CommandError(str(error), 2) from error
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(f"{target} {_TOO_OLD}", 2) from error
+            raise CommandError(f"{target} is not an OrbitNode", 2) from error
         raise
 
 
 def _check_file(file: Path, definitions: Mapping[str, ActorDefinition], *, write: bool, strict: bool) -> Check:
     types, interfaces = Schemas({}, {}) if write and not file.exists() else read_file(file)
-    deployed = {
-        name: Deployed(types.get(name, History()), interfaces.get(name), interfaces.get(name, {}).get("reminders"))
-        for name in {*types, *interfaces}
-    }
+    deployed = {name: Deployed(types.get(name, History()), interfaces.get(name)) for name in {*types, *interfaces}}
     found = Check(definitions, deployed, f"--file {file}")
     updated = Schemas(dict(types), {name: one for name, one in interfaces.items() if name in types})
     outdated = []
@@ -171,10 +158,6 @@ def _check_file(file: Path, definitions: Mapping[str, ActorDefinition], *, write
         if definition.stateful:
             schema = schema_of(definition)
             updated.types[name] = with_current(found.histories[name], schema)
-            earlier = (
-                schema["methods"].keys() & interfaces.get(name, interface)["reminders"]
-            )  # they may still be stored
-            interface["reminders"] = sorted(earlier.union(interface["reminders"]))
         old, new = types.get(name, History()), updated.types.get(name, History())
         # A file of 0.4.0 gains interfaces and steps with its next change, so that an upgrade fails no build.
         is_extended = (interfaces.get(name), old.steps) != (interface, new.steps) and bool(interfaces or strict)
@@ -254,7 +237,7 @@ def migrate(
         earlier = anyio.run(run)
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(f"{target} {_TOO_OLD}") from error
+            raise CommandError(f"{target} is not an OrbitNode") from error
         raise
     if json:
         print(json_format.dumps({"type": actor_type, **totals, "earlier_schemas": earlier}))

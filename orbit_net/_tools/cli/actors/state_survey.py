@@ -13,10 +13,8 @@ from orbit_net._cluster.actors.durable.schema.deployment import Check, Deployed
 from orbit_net._cluster.actors.durable.schema.history import decode_history
 from orbit_net._cluster.actors.durable.schema.schemas import schema_of
 from orbit_net._cluster.state.listing import LAST
-from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node import CheckSchemaRequest, GetStateRequest, ListActorsRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
-from orbit_net.status import Status
 
 MAX_ACTORS: Final = 1_000
 _MAX_BYTES: Final = 16 << 20
@@ -39,25 +37,19 @@ async def check_cluster(stub: StateServiceStub, definitions: Mapping[str, ActorD
             continue
         await _read_states(stub, name, deployed[name], MAX_ACTORS if is_stateful else 1)
         if is_stateful and not deployed[name].history.entries:
-            without_history.append((name, facts is None))
+            without_history.append(name)
     found = Check(definitions, deployed, "--config FILE")
-    for name, is_partial in without_history:
+    for name in without_history:
         response = await stub.check_schema(CheckSchemaRequest(type=name, json=json.dumps(schema_of(definitions[name]))))
         found.errors[name] += response.errors
         found.warnings[name] += response.warnings
-        if is_partial and not response.errors:
-            found.warnings[name].append(f"{name}: the node runs 0.4.0, so steps, callers and rollback are not checked")
     return found
 
 
 async def _facts(stub: StateServiceStub, name: str) -> Any:
-    """Return the facts about a type, or None if the node runs 0.4.0 or cannot read the type's schemas."""
-    try:
-        return read_json((await stub.check_schema(CheckSchemaRequest(type=name))).deployed or "null")
-    except RpcError as error:
-        if error.status is not Status.INVALID_ARGUMENT:
-            raise
-        return None
+    """Return the facts about a type, or None if the node cannot read the type's schemas."""
+    response = await stub.check_schema(CheckSchemaRequest(type=name))
+    return read_json(response.deployed or "null")
 
 
 async def _stored_types(stub: StateServiceStub) -> set[str]:

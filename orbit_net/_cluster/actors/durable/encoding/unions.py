@@ -46,9 +46,6 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 _UNREADABLE: Final = object()
 _SIMPLE: Final = frozenset({str, int, bool})
 
-FOR_OLD_PROXY: Final = Visitor()
-"""Encodes a result for a proxy of 0.2.0, which reads it as the first member that fits, whatever other fields it has."""
-
 
 class Ambiguous(Mismatch):
     """A value without a tag fits several members equally well."""
@@ -108,11 +105,6 @@ class UnionConverter:
             return value if type(value) in self._plain else self._encode_exactly(value)
         written = self._encode_first(value) if member is None else member.encode(value)
         layout = None if member is None else member.layout
-        if member is not None and visitor.get() is FOR_OLD_PROXY:
-            fits = self._fits(_untagged(written))
-            if fits and fits[0][0] is not member:
-                raise self._misread(value)
-            return written
         if layout is None or layout.name not in self._by_name or tag_of(written) is None:
             read = self._read(written if self._stored else _untagged(written))
             if not (read == value or is_same(read, value)):

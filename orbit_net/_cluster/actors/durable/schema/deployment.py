@@ -139,9 +139,9 @@ class Check:
         # Further advice would only distract from an error.
         if not old.is_empty and not self.errors[name]:
             self._review_conversions(change, unseen)
-        self._warn(name, hook_warnings(History() if self.errors[name] else history, definition))
+        self._warn(name, hook_warnings(definition))
         if previous is not None and not self.errors[name]:
-            self._warn(name, _rollback(previous, schema, interface_of(definition)["reminders"]))
+            self._warn(name, _rollback(previous, schema, old.reminders or ()))
 
     def _new_failures(self, change: _Change, findings: list[Finding], earlier: list[Finding]) -> list[Finding]:
         """Return the changes of this deployment by which some stored values could not be read."""
@@ -151,8 +151,8 @@ class Check:
         failures = [one for one in failures if one not in earlier]
         if old.reminders is not None:
             return failures
-        # Any method might have reminders. A private one is probably their target; a public one is checked as a call.
-        self._warn(name, [one for one in failures if one.method.startswith("_")])
+        # Any method may have reminders, but none is known to.
+        self._warn(name, [one for one in failures if one.method])
         return [one for one in failures if not one.method]
 
     def _read_actors(self, change: _Change, gaps: list[Gap]) -> bool:
@@ -189,11 +189,7 @@ class Check:
     def _review_conversions(self, change: _Change, unseen: list[Finding]) -> None:
         """Report the values that the hook may leave unconverted, although they can be read."""
         name, definition, schema, old, history = change
-        leftovers = hook_leftovers(history, definition, schema)
-        if definition.is_strict:
-            self._fail(name, history, leftovers)
-        else:
-            self._warn(name, leftovers)
+        self._fail(name, history, hook_leftovers(history, definition, schema))
         self._warn(name, unseen)
         self.warnings[name] += _reused_versions(name, old, schema)
 

@@ -3,7 +3,7 @@
 The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema is
 written on a single line. To keep the file short, an earlier schema is left out if a later one merely adds to it.
 
-The file has two more sorts of entry, both of which orbit_net 0.4.0 ignores:
+The file has two more sorts of entry, which a file of orbit_net 0.4.0 lacks:
 
 - Each upgrade step (the conversion from one schema version to the next) has one line.
 - Each public method has one line for its parameters, and one for its result. These lines are the main part of the
@@ -48,7 +48,7 @@ def read_schemas(data: bytes) -> Schemas:
         interfaces = stored.get("interfaces", {})
         for one in interfaces.values():  # so that a malformed one raises here
             broken_calls(one, one)
-            one["reminders"] = sorted(map(str, one["reminders"]))
+            del one["reminders"]
         return Schemas({name: _history(one) for name, one in stored["types"].items()}, interfaces)
     except (TypeError, LookupError, AttributeError):
         raise ValueError("it is not a schema file, as 'state check --write' creates it") from None
@@ -80,7 +80,10 @@ def write_schemas(schemas: Schemas) -> str:
         stored[name] = (
             {"current": current.schema} | {key: one for key, one in others.items() if one} | history.step_fields()
         )
-    return _text({"format": FORMAT, "types": stored, "interfaces": schemas.interfaces}, ()) + "\n"
+    # The format lists the methods that may have reminders. Those are all methods of a type with state.
+    methods = {name: sorted(one["current"]["methods"]) for name, one in stored.items()}
+    interfaces = {name: one | {"reminders": methods.get(name, [])} for name, one in schemas.interfaces.items()}
+    return _text({"format": FORMAT, "types": stored, "interfaces": interfaces}, ()) + "\n"
 
 
 def _text(value: Any, path: tuple[str, ...]) -> str:

@@ -369,7 +369,7 @@ class SchemaGuard:
             if errors := found.errors(name):
                 raise _incompatible(errors)
             history, gaps, unseen = review_steps(found.history, definition, schema)
-            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(history, definition)]
+            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(definition)]
             certain = [one for one in gaps if not one.changes]  # the others need a sample
             of_old_actors = [gap_text(name, one) for one in expected_gaps(history, definition, certain)]
             of_old_actors += [text_of(name, one) for one in unseen]

@@ -21,10 +21,9 @@ A guess can be wrong, because a hook may convert nothing. So the node tests the 
 on a dummy state, and watches which fields the hook uses. If the hook uses none, the node normally discards the guess
 and logs a warning.
 
-In three cases the node keeps the guess anyway, and assumes that the step was deleted. It then does not read the records
+In two cases the node keeps the guess anyway, and assumes that the step was deleted. It then does not read the records
 that need the step:
 
-- The class sets ``strict_upgrades``.
 - The class has no hook any more.
 - The class is being deployed with a higher version, and the new hook returns the old state untouched. The step may have
   been deleted in this very deployment.
@@ -106,7 +105,7 @@ def is_unfounded(
     history: History, definition: ActorDefinition, schema: ActorSchema, version: int, step: UpgradeStep
 ) -> bool:
     """Return whether a step that the probe does not see is only a guess, which must not fail a record."""
-    if step.is_certain or not step.converts or definition.is_strict or not definition.has_hook:
+    if step.is_certain or not step.converts or not definition.has_hook:
         return False
     if has_step(definition, version, step.sample):
         return False
@@ -114,6 +113,4 @@ def is_unfounded(
     if not history.steps.get(version, UpgradeStep()).converts:  # the guess is new, and not recorded yet
         is_new_version = schema["version"] > running and not history.has(schema)
         return not is_new_version or may_have_step(definition, version)
-    if running <= version:  # it was rolled back
-        return history.has(schema) and may_have_step(definition, version)
     return _is_unfounded_in_record(history, definition, version)

@@ -63,11 +63,6 @@ RULES: Final = {
         "schema_version is raised, for a change that would stop the node",
         "none, if upgrade_state converts this value",
     ),
-    "unconverted": Rule(
-        _WARNING,
-        "schema_version is raised without a step in upgrade_state",
-        "if a unit or meaning has changed, add the step, and set strict_upgrades = True",
-    ),
     "unseen": Rule(
         _WARNING,
         "a step that upgrade_state may have had cannot be found",

@@ -26,7 +26,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
-from types import CodeType, NoneType, UnionType
+from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, Union, get_args, get_origin, get_type_hints
 
 import betterproto2
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 ActorSchema: TypeAlias = dict[str, Any]
 Interface: TypeAlias = dict[str, Any]
-"""The parameters of all public ``methods``, their ``results`` and ``classes``, and the targets of ``reminders``."""
+"""The parameters of all public ``methods``, their ``results``, and the ``classes`` of both."""
 
 _HOOKS: Final = ("on_activate", "on_deactivate")
 _WELL_KNOWN: Final = "google.protobuf"
@@ -79,14 +79,8 @@ def _methods(definition: ActorDefinition) -> dict[str, MethodParameters]:
 
 
 def interface_of(definition: ActorDefinition) -> Interface:
-    """Return the interface of a class. A method counts as a reminder's if one that uses ``set_reminder`` names it."""
-    describer, methods, reminders = _Describer(), _methods(definition), set[str]()
-    for base in definition.actor_class.__mro__:
-        for name, one in vars(base).items():
-            code = getattr(inspect.unwrap(one), "__code__", None) if inspect.isfunction(one) else None
-            # PyPy's built-in methods are functions with another kind of code.
-            if isinstance(code, CodeType) and name != "set_reminder" and "set_reminder" in (names := _names_in(code)):
-                reminders |= methods.keys() & names or methods.keys()
+    """Return the interface of a class."""
+    describer, methods = _Describer(), _methods(definition)
     public = {name: one for name, one in methods.items() if not name.startswith("_")}
     return {
         "methods": {
@@ -96,12 +90,7 @@ def interface_of(definition: ActorDefinition) -> Interface:
             name: describer.type(get_type_hints(one.function).get("return", Any)) for name, one in public.items()
         },
         "classes": describer.classes,
-        "reminders": sorted(reminders),
     }
-
-
-def _names_in(code: CodeType) -> set[str]:
-    return set(code.co_names).union(*(_names_in(one) for one in code.co_consts if isinstance(one, CodeType)))
 
 
 def field_names(schema: ActorSchema) -> set[str]:

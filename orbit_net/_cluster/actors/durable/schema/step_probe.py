@@ -19,8 +19,8 @@ instead. The field is then unknown.
 
 If the hook returns normally, the probe compares the returned dict with the original, to find the changed fields. The
 dict also records which fields the hook looks up. That catches a test such as ``data["name"] is None``, which changes
-nothing and raises no exception. Such a lookup shows that the step exists. But only a class with ``strict_upgrades`` has
-the field recorded as converted (``Effect.needed``), so another class can lose that step unnoticed.
+nothing and raises no exception. Such a lookup shows that the step exists. If the step does nothing else, the field is
+recorded as converted (``Effect.needed``).
 
 The result of a probe is an :class:`Effect`. Its ``paths`` are the fields that the hook has used, and ``is_complete`` is
 whether the hook ran to its end. The table gives the effects of some *upgrade steps* (the hook's code for one version)
@@ -41,8 +41,7 @@ log record later. If the placeholder raised its exception there, it would disrup
 So a placeholder raises only during its own probe, and only in that probe's thread. Anywhere else it is *inert*: it acts
 as an empty mapping, and prints as the path of its field.
 
-The probe is a heuristic, and is not to be extended. A class can set ``strict_upgrades`` to require a step for each
-new version.
+The probe is a heuristic, and is not to be extended.
 """
 
 from __future__ import annotations
@@ -218,9 +217,7 @@ def _effect(definition: ActorDefinition, version: int, sample: Any, probe: _Prob
         return Effect({WHOLE}, {WHOLE}, is_complete=False, missing=error)
     except (Exception, SystemExit):  # noqa: BLE001 - the hook may raise anything
         return Effect({WHOLE}, {WHOLE}, is_complete=False)
-    needed = _beyond_defaults(definition, changed, before, after)
-    if definition.is_strict:  # otherwise a field that is only logged would make its step necessary
-        needed = needed or inspected
+    needed = _beyond_defaults(definition, changed, before, after) or inspected
     paths = {f"state.{name}" for name in changed | inspected}
     return Effect(paths, {f"state.{name}" for name in needed}, is_complete=True)
 

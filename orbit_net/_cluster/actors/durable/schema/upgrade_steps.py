@@ -61,11 +61,8 @@ its default value. The other is removing a stored field that the class no longer
 Which steps are required
 ------------------------
 
-A new version does not always need a step. For example, version 2 may only add a field with a default. So by default, a
-node requires only the steps that the history records.
-
-A class that sets ``strict_upgrades`` must have an upgrade step whenever its version number goes up. The setting is not
-retroactive, so a step that was optional in an earlier deployment stays optional.
+A deployment that raises the version needs a step for each version that it passes. So does a class on a store without a
+history, since the records may be of any version. A step that an earlier deployment has done without stays optional.
 
 orbit_net 0.4.0 records no steps in the history. For a type that was stored by that release, a node has to guess them:
 see :mod:`.guessed_steps`.
@@ -81,20 +78,9 @@ A record of an older version fails in this way only in the following cases:
 - The current class lacks an upgrade step that an earlier class had. Nodes notice this because they keep a list of the
   class's steps in the store, even after a migration. A step is listed if it works with a field's old value, as a
   division of a balance does. A step is also listed if it sets a field to something other than its default.
-- An upgrade step tests for the wrong version number. The argument ``version`` of ``upgrade_state`` is the version to
-  convert *from*, so version 2 of a class must test ``if version == 1``. If it tests ``if version == 2`` instead, the
-  step never runs, and a stored state of version 1 stays untouched.
-- The class has ``strict_upgrades = True``, and an upgrade step is missing.
-- The class has ``strict_upgrades = True``, and ``upgrade_state`` leaves the value of a renamed field under its old
-  name.
-
-A node may not know that an upgrade step is missing. The store records a step only when code with that step runs on the
-store. So if you skip a release or restore an older backup, the store may have no record of the step.
-
-Suppose that the current class has no upgrade step for some version, and the store has no record of one either. The node
-cannot know whether a step was deleted or never needed, so ``strict_upgrades`` decides. With that setting, every version
-needs a step, so the old records that would pass through the missing step fail. Without it, the node logs a warning, and
-uses the values as ``upgrade_state`` returns them.
+- The hook has no step for a required version. That includes a step that tests for the wrong number: the argument
+  ``version`` is the version to convert *from*, so version 2 of a class must test ``if version == 1``.
+- The hook leaves the value of a renamed field under its old name.
 
 The probe has these limits:
 
@@ -104,7 +90,6 @@ The probe has these limits:
 - Suppose that you remove a step's only use of a value, or move that code into another upgrade step. The node then
   concludes that a step was deleted, and does not read the old records that need the step. So migrate the stored actors
   first.
-- Only ``strict_upgrades`` adds a check of renamed fields.
 
 A line outside the version branches looks like a step for every version, and so hides the deletion of a real step. A
 DEBUG log line is not formatted at a higher log level. If it was the only use of a value in a step, that step can then
@@ -254,36 +239,27 @@ def _unambiguous(renames: list[Finding]) -> list[Finding]:
     ]
 
 
-def _first_step(history: History, definition: ActorDefinition, version: int, schema: ActorSchema) -> UpgradeStep:
+def _first_step(history: History, version: int, schema: ActorSchema) -> UpgradeStep:
     """Return what the schemas show of a step that is not recorded, or was rolled back."""
     own = history.last_schema(version)
     sample = None if own is None else sample_of(own)
-    is_new = (history.previous or schema)["version"] <= version
-    latest = state_changes(own, schema) if own is not None and is_new else []
+    step = history.steps.get(version, UpgradeStep())._replace(sample=sample, suspects=())
+    if history.previous is not None and history.previous["version"] > version:  # deployed, but without a record
+        return step._replace(converts=(WHOLE,), is_certain=False) if is_suggested(history, version, schema) else step
+    latest = [] if own is None or history.previous is None else state_changes(own, schema)
     renamed = {one.path for one in _renames(history, version, schema) if one in latest}
-    step = history.steps.get(version, UpgradeStep())._replace(sample=sample, suspects=tuple(sorted(renamed)))
-    if definition.is_strict:
-        return step._replace(converts=step.converts or (WHOLE,))
-    if step.converts:
-        # The class that was rolled back has returned. Its step exists, and need not convert what it never did.
-        has_returned = history.has(schema) and has_step(definition, version, sample)
-        return step._replace(converts=()) if has_returned else step
-    is_misnumbered = (
-        is_new
-        and version + 1 == definition.version
-        and has_unused_step(definition)
-        and effect_of(definition, definition.version, sample).needed
-    )
-    if is_misnumbered or (version not in history.steps and is_suggested(history, version, schema)):
-        return step._replace(converts=(WHOLE,), is_certain=False)
-    return step
+    converts = set(step.converts)
+    if renamed or not converts:
+        converts.add(WHOLE)
+    return step._replace(converts=tuple(sorted(converts)), suspects=tuple(sorted(renamed)), is_certain=True)
 
 
 def _may_have_steps(history: History, definition: ActorDefinition, version: int, sample: Any) -> bool:
     """Return whether the hook may have all steps from a version to the next one that was deployed."""
     later = [one.schema["version"] for one in history.entries if one.schema["version"] > version]
     skipped = range(version + 1, min([definition.version, *later]))
-    has_first = has_step(definition, version, sample) if definition.is_strict else may_have_step(definition, version)
+    is_required = bool(history.steps.get(version, UpgradeStep()).converts)
+    has_first = has_step(definition, version, sample) if is_required else may_have_step(definition, version)
     return has_first and all(may_have_step(definition, one) for one in skipped)
 
 
@@ -296,12 +272,10 @@ def _gap(
         lost &= {f"state.{name}" for name in field_names(schema)}
     if lost:
         return Gap(version, tuple(sorted(lost)))
-    replaced = set(step.converts) - used
     changes = [one for one in _renames(history, version, schema) if one.path in step.suspects]
-    if definition.is_strict:
-        changes = _unambiguous(changes)
-    else:
-        changes = [one for one in changes if one.path not in used and replaced & {one.path, WHOLE}]
+    if WHOLE not in step.converts:  # an earlier deployment has settled which of them the step converts
+        changes = [one for one in changes if one.path in step.converts and one.path not in used]
+    changes = _unambiguous(changes)
     return Gap(version, tuple(sorted({one.path for one in changes})), tuple(changes)) if changes else None
 
 
@@ -315,7 +289,7 @@ def review_steps(history: History, definition: ActorDefinition, schema: ActorSch
         if version >= definition.version:
             continue
         is_known = version in steps and (history.previous or schema)["version"] > version
-        step = steps[version] if is_known else _first_step(history, definition, version, schema)
+        step = steps[version] if is_known else _first_step(history, version, schema)
         if is_unfounded(history, definition, schema, version, step):
             step = step._replace(converts=())
             if any(one["version"] <= version for one in history.stored):
@@ -383,7 +357,7 @@ def hook_failures(history: History, definition: ActorDefinition, schema: ActorSc
 
 
 def hook_leftovers(history: History, definition: ActorDefinition, schema: ActorSchema) -> list[Finding]:
-    """Return the values that the hook leaves under a name which the class does not read, as samples show them."""
+    """Return the values that the hook sets under a name which the class does not read, as samples show them."""
     found = []
     for old in history.stored if definition.has_hook else ():
         if (version := old["version"]) >= definition.version:
@@ -391,10 +365,6 @@ def hook_leftovers(history: History, definition: ActorDefinition, schema: ActorS
         sample = sample_of(old)
         if not isinstance(after := _tried(definition, sample, range(version, definition.version)), dict):
             continue
-        if not definition.is_strict:  # or they are gaps
-            renames = [one for one in _renames(history, version, schema) if one.path in history.steps[version].suspects]
-            left = [one for one in _unambiguous(renames) if _is_left(one, leaves_of(sample), leaves_of(after))]
-            found += [Gap(version, (one.path,), (one,)).finding for one in left]
         # ProtoJSON accepts two names for a field.
         if old == history.previous and not is_message(state_type_of(definition.actor_class)):
             stray = sorted(map(str, after.keys() - {*sample, *field_names(schema)}))
@@ -404,13 +374,8 @@ def hook_leftovers(history: History, definition: ActorDefinition, schema: ActorS
     return list(dict.fromkeys(found))
 
 
-def hook_warnings(history: History, definition: ActorDefinition) -> list[Finding]:
-    """Return a finding for a step that can never run, and for a new version without a step."""
-    found, version = [], definition.version
-    if definition.has_hook and (version == 1 or has_unused_step(definition)):
-        found.append(Finding("unused", "state", f"it is called only for versions below {version}"))
-    if (previous := history.previous) is not None:
-        for one in range(previous["version"], version)[:MAX_SCHEMAS]:
-            if not has_step(definition, one, sample_of(previous) if one == previous["version"] else None):
-                return [*found, Finding("unconverted", "state", f"the values of version {one} are read as they are")]
-    return found
+def hook_warnings(definition: ActorDefinition) -> list[Finding]:
+    """Return a finding for a step that can never run."""
+    if definition.has_hook and (definition.version == 1 or has_unused_step(definition)):
+        return [Finding("unused", "state", f"it is called only for versions below {definition.version}")]
+    return []

@@ -13,8 +13,6 @@ import anyio
 import betterproto2
 import pytest
 
-from orbit_net._cluster.actors.durable.definition import ActorDefinition
-from orbit_net._cluster.actors.durable.header import Header
 from orbit_net.actors import Actor, stored_as, transactional
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.proto.orbit.shared import AddressableReferenceProto, KeyProto
@@ -604,14 +602,6 @@ async def test_union_result_keeps_its_class_across_code_versions_and_idempotent_
         entries = [charge(1), refund(2, "broken")]
         results = await cluster.actor(caller, idempotency_key="k" * (not node_is_new) or None).echo(entries)
         assert results == entries
-
-
-def test_union_result_that_a_version_0_2_client_would_misread_is_rejected():
-    method, old_proxy = ActorDefinition.of(echoing(Charge | Refund)).method("echo"), Header("slot", 1)
-    assert method.result_text([Charge(1)], old_proxy) == '[{"amount":1}]'
-    assert method.result_text([Refund(2, "")], Header()) == '[{"amount":2,"reason":""}]'
-    with pytest.raises(ValueError, match="would be read as another member"):
-        method.result_text([Refund(2, "")], old_proxy)
 
 
 async def test_untagged_stored_value_that_fits_two_union_members_is_logged(deploy, caplog):

@@ -33,7 +33,6 @@ class Release:
     argument: str = "count"
     steps: tuple = ()
     deleted: frozenset = frozenset()
-    is_strict: bool = False
 
     @cached_property
     def request(self):
@@ -53,7 +52,7 @@ class Release:
         return purse(
             len(self.steps) + 1,
             steps,
-            {"add": add, "strict_upgrades": self.is_strict},
+            {"add": add},
             **{name: kind},
             **dict.fromkeys(self.extras, bool),
         )
@@ -69,8 +68,8 @@ class Release:
 class Application:
     def __init__(self, seed, cluster, store, outcomes):
         self.seed, self.random, self.cluster, self.store, self.outcomes = seed, Random(seed), cluster, store, outcomes
-        self.head = self.running = self.previous = Release(is_strict=seed % 2 == 0)
-        self.amounts, self.seen = Counter(), set()
+        self.head = self.running = self.previous = Release()
+        self.amounts = Counter()
 
     async def add(self, key, amount, *, must_work, caller=None):
         caller, record = caller or self.running, self.store.records.get(f"Box/{key}")
@@ -90,11 +89,6 @@ class Application:
     async def deploy(self, new):
         old = self.running
         errors, warnings = await check(self.store, old.actor, new.actor)
-        if new.deleted - self.seen and not new.is_strict:
-            # The documented limit: this store has never seen the step. The operator is warned.
-            assert errors or warnings, self.seed
-            self.outcomes["warned"] += 1
-            return
         old_works = not (await check(self.store, old.actor, old.actor))[0]
         try:
             await self.cluster.restart(new.actor)
@@ -104,7 +98,6 @@ class Application:
             await self.cluster.restart(replace(old, deleted=frozenset()).actor)
             return
         self.previous, self.running = old, new
-        self.seen |= set(range(1, len(new.steps) + 1)) - new.deleted
         await self.read_all(must_work=not errors)
         if not errors and not warnings and old_works:
             self.outcomes["clean"] += 1
@@ -115,7 +108,7 @@ class Application:
                 await self.read_all(must_work=True)
 
     def backup(self):
-        return dict(self.store.records), self.amounts.copy(), set(self.seen), self.running
+        return dict(self.store.records), self.amounts.copy(), self.running
 
     async def live(self):
         await self.add("idle", 7, must_work=True)
@@ -125,8 +118,8 @@ class Application:
             if action in ("deploy", "skip"):
                 self.head = self.head.edited(self.random, f"n{step}")
             if action == "restore":
-                self.store.records, self.amounts, self.seen = (one.copy() for one in saved[:3])
-                self.running = self.previous = saved[3]
+                self.store.records, self.amounts = (one.copy() for one in saved[:2])
+                self.running = self.previous = saved[2]
                 await self.cluster.restart(self.running.actor)
             if action == "migrate":
                 await migrate(self.cluster, self.store)

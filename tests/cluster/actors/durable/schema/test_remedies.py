@@ -64,7 +64,6 @@ CASES = [
     case("restored", "a new name", CENTS, [purse(fee=int)], "fee=None", [CENTS, purse()]),
     case("reused", "another name", purse(balance=int, a=str), [purse(fee=int, a=str)], "fee=None", [CENTS, purse()]),
     case("trusted", "none", TOTAL, [TOTAL], "total=1250"),
-    case("unconverted", "add the step", purse(2, balance=Decimal), [EUROS], "'12.5'"),
     case("unused", "raise schema_version", purse(1, {1: to_euros}, balance=Decimal), [EUROS], "'12.5'"),
     case("rollback", "stop the old nodes", EUROS, [EUROS], "'12.5'"),
     case("removed-type", '@stored_as("Box")', Unrelated, [KEPT], "balance=1250"),

@@ -4,7 +4,6 @@ import json
 import re
 import sys
 from copy import deepcopy
-from dataclasses import make_dataclass
 from decimal import Decimal
 
 import pytest
@@ -14,7 +13,7 @@ from orbit_net._cluster.actors.durable.schema.rules import RULES
 from orbit_net._cluster.state.memory import MemoryStore
 from orbit_net.errors import InvocationFailed
 from support.purses import CENTS, EUROS, as_written_by, balance, check, migrate, overwrite, purse, put, to_euros
-from support.scripted_actors import run, scripted
+from support.scripted_actors import run
 
 pytestmark = pytest.mark.anyio
 
@@ -70,7 +69,6 @@ def deploy(actor_cluster, store):
 
 
 UNSEEN = RULES["unseen"].change
-STRICT = {"strict_upgrades": True}
 GAPS = {
     "deleted hook": ([EUROS], purse(2, balance=Decimal), EUROS, 12.5),
     "deleted after a rollback": ([EUROS, CENTS], purse(2, balance=Decimal), EUROS, 12.5),
@@ -81,22 +79,22 @@ GAPS = {
     "second step": ([noted(3, {1: note, 2: double})], noted(3, {1: note}), noted(3, {1: note, 2: double}), 2500),
     "skipped release": (
         [],
-        purse(3, {2: note}, STRICT, balance=Decimal),
+        purse(3, {2: note}, balance=Decimal),
         purse(3, {1: to_euros, 2: note}, balance=Decimal),
         12.5,
     ),
     "second rename": (
         [],
-        purse(3, {1: rename}, STRICT, net=int),
+        purse(3, {1: rename}, net=int),
         purse(3, {1: rename, 2: rename_again}, net=int),
         1250,
     ),
-    "late rename": ([], purse(3, {1: double}, STRICT, total=int), purse(3, {1: double, 2: rename}, total=int), 2500),
-    "only a log line": ([], purse(2, {1: log}, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
+    "late rename": ([], purse(3, {1: double}, total=int), purse(3, {1: double, 2: rename}, total=int), 2500),
+    "only a log line": ([], purse(2, {1: log}, total=int), purse(2, {1: rename}, total=int), 1250),
     "off by one": ([], purse(2, {2: to_euros}, balance=Decimal), EUROS, 12.5),
-    "skipped rename": ([], purse(2, None, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
-    "skipped unit": ([], purse(2, None, STRICT, balance=int), purse(2, {1: double}, balance=int), 2500),
-    "forgotten rename": ([], purse(2, {1: note}, STRICT, total=int), purse(2, {1: rename}, total=int), 1250),
+    "skipped rename": ([], purse(2, total=int), purse(2, {1: rename}, total=int), 1250),
+    "skipped unit": ([], purse(2, balance=int), purse(2, {1: double}, balance=int), 2500),
+    "forgotten rename": ([], purse(2, {1: note}, total=int), purse(2, {1: rename}, total=int), 1250),
 }
 
 
@@ -120,27 +118,17 @@ async def test_unconverted_record_fails_until_its_step_is_back(deploy, store, ea
 @pytest.mark.parametrize(
     "releases",
     [
-        [noted(2)],
-        [purse(3, balance=float)],
-        [noted(2, {1: note}), purse(3, {1: note}, balance=float, note=str)],
-        [purse(balance=int, fax=str), purse(2, balance=int, email=str)],
-        [noted(2, {1: deepcopy}), noted(2)],
+        [noted(2, {1: note}), purse(3, {1: note, 2: note}, balance=float, note=str)],
         [noted(2, {1: double}), noted(2, {1: lambda data: data["balance"] < 100 and double(data)})],
-        [noted(2), noted(3, {1: note, 2: note}), noted(2)],
-        [noted(2), noted(3, {2: note})],
-        [purse(2, balance=Decimal), purse(3, {2: note}, balance=Decimal)],
-        [purse(balance=Decimal), purse(3, balance=Decimal)],
         [noted(2, {1: lambda data: data.setdefault("note")}), noted(2)],
         [noted(2, {1: double}), CENTS, noted(2, {1: note})],
-        [noted(1), CENTS, purse(balance=int, email=str), purse(2, balance=int, email=str)],
     ],
 )
 async def test_record_that_needs_no_conversion_is_read(deploy, releases):
     assert await balance(await deploy(*releases), releases[-1]) == 1250
 
 
-@pytest.mark.parametrize("options", [{}, STRICT], ids=["default", "strict"])
-async def test_step_that_loses_one_of_two_computations_is_taken_for_intact(actor_cluster, store, options):
+async def test_step_that_loses_one_of_two_computations_is_taken_for_intact(actor_cluster, store):
     """A documented limit: the probe ends at the remaining computation, as if the two had been swapped."""
 
     def double_limit(data):
@@ -151,8 +139,8 @@ async def test_step_that_loses_one_of_two_computations_is_taken_for_intact(actor
         double_limit(data)
 
     first = purse(balance=int, limit=int)
-    whole = purse(2, {1: double_both}, options, balance=int, limit=int)
-    part = purse(2, {1: double_limit}, options, balance=int, limit=int)
+    whole = purse(2, {1: double_both}, balance=int, limit=int)
+    part = purse(2, {1: double_limit}, balance=int, limit=int)
     cluster = await actor_cluster(first, store=store)
     await put(cluster, first, balance=1250, limit=100)
     await cluster.restart(whole)
@@ -171,10 +159,30 @@ async def test_node_gives_the_hook_no_made_up_value(deploy):
     assert seen == ["1250"]
 
 
+async def accept(cluster, store, kind):
+    """Assert that the actor fails and stays intact, and accept what its error names."""
+    record = store.records["Box"]
+    with pytest.raises(InvocationFailed, match="lacks a conversion") as raised:
+        await put(cluster, kind)
+    assert store.records["Box"] == record
+    await approve(store, "Box", re.search(r"accept Box/(\w+)", str(raised.value))[1])
+    await cluster.restart()
+
+
+@pytest.mark.parametrize("steps", [None, {1: deepcopy}, {2: note}], ids=["no hook", "no effect", "misnumbered"])
+async def test_new_version_without_a_step_fails_until_it_is_accepted_and_then_stays_optional(deploy, store, steps):
+    cluster = await deploy(second := noted(2, steps))
+    await accept(cluster, store, second)
+    assert await balance(cluster, second) == 1250
+    await cluster.restart(third := noted(3, {2: note}))
+    assert await balance(cluster, third) == 1250
+
+
 @pytest.mark.parametrize("step", [note, lambda data: data["balance"] in {1, 2} and rename(data)])
-async def test_step_may_leave_a_field_that_replaces_another_to_its_default(deploy, step):
-    release = purse(2, {1: step}, total=int)
-    assert await run((await deploy(release)).actor(release), lambda self: self.state.total) is None
+async def test_step_that_leaves_a_replaced_field_behind_fails_until_it_is_accepted(deploy, store, step):
+    cluster = await deploy(release := purse(2, {1: step}, total=int))
+    await accept(cluster, store, release)
+    assert await total(cluster, release) is None
 
 
 @pytest.mark.slow(all_loops=True)
@@ -270,22 +278,18 @@ async def test_class_that_0_4_0_has_rolled_back_reads_its_actors_again(deploy, s
 
 @pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
-    ("release", "deployed", "step", "members"),
+    ("release", "deployed", "step"),
     [
-        (None, 2, drop_nulls, {}),
-        ("0.5.0", 1, drop_nulls, {}),
-        ("0.5.0", 2, nothing, {}),
-        ("0.5.0", 2, drop_nulls, STRICT),
-        ("0.4.0", 2, drop_nulls, STRICT),
+        (None, 2, drop_nulls),
+        ("0.5.0", 1, drop_nulls),
+        ("0.5.0", 2, nothing),
     ],
 )
-async def test_deleted_step_that_is_recorded_or_required_fails_at_every_start(
-    deploy, store, release, deployed, step, members
-):
+async def test_deleted_step_that_is_recorded_or_required_fails_at_every_start(deploy, store, release, deployed, step):
     cluster = await deploy(*retyping(to_euros, Decimal)[:deployed])
     if release:
         as_written_by(release, store)
-    faulty = purse(3, {1: step, 2: rename}, members, total=Decimal)
+    faulty = purse(3, {1: step, 2: rename}, total=Decimal)
     for _ in range(2):
         await cluster.restart(faulty)
         with pytest.raises(InvocationFailed, match="version 1"):
@@ -302,34 +306,9 @@ async def test_step_that_0_5_0_has_recorded_is_evidence_once_a_node_has_seen_it(
         await total(cluster, faulty)
 
 
-async def test_step_for_the_next_version_does_not_make_an_unseen_step_misnumbered(deploy):
-    release = purse(2, {1: drop_nulls, 2: rename}, balance=int)
-    assert await balance(await deploy(release), release) == 1250
-
-
-@pytest.mark.slow(all_loops=True)
-async def test_class_that_returns_after_a_rollback_may_leave_an_unrelated_field_behind(deploy):
-    old, new = purse(balance=int, fax=str), purse(2, {1: double}, balance=int, email=str)
-    cluster = await deploy(old)
-    await put(cluster, old, fax="1234")
-    for kind in (new, old, new):
-        await cluster.restart(kind)
-    assert await balance(cluster, new) == 2500
-
-
 async def test_class_that_returns_after_a_rollback_to_a_skipped_release_reads_its_actors(deploy):
-    third = noted(3, {1: double, 2: drop_nulls})
+    third = noted(3, {1: double, 2: note})
     assert await balance(await deploy(third, noted(2, {1: double}), third), third) == 2500
-
-
-async def test_check_does_not_fail_a_narrower_type_whose_step_the_probe_cannot_see(deploy, store):
-    hook = classmethod(lambda cls, data, version: {name: one for name, one in data.items() if one is not None})
-    release = scripted(make_dataclass("Purse", [("balance", int, 0)]), schema_version=2, upgrade_state=hook)
-    cluster = await deploy()
-    errors, warnings = await check(store, CENTS, release, reads_actors=False)
-    assert (errors, "version 1" in warnings) == ("", True)
-    await cluster.restart(release)
-    assert await check(store, release, release, reads_actors=False) == ("", "")
 
 
 @pytest.mark.parametrize(
@@ -354,7 +333,7 @@ async def test_history_of_0_4_0_is_trusted_unless_a_conversion_is_deleted(deploy
 @pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("condition", [lambda value: value is None, lambda value: type(value) is str])
 async def test_step_that_only_tests_the_identity_of_a_value_exists(deploy, store, condition):
-    release = purse(2, {1: lambda data: condition(data["balance"]) and data.update(balance=1)}, STRICT, balance=int)
+    release = purse(2, {1: lambda data: condition(data["balance"]) and data.update(balance=1)}, balance=int)
     cluster = await deploy()
     assert not (await check(store, CENTS, release, reads_actors=False))[0]
     await cluster.restart(release)
@@ -364,12 +343,11 @@ async def test_step_that_only_tests_the_identity_of_a_value_exists(deploy, store
 async def test_second_renamed_field_is_not_covered_by_the_conversion_of_the_first(deploy, store):
     cluster = await deploy(old := purse(balance=int, tax=int))
     await put(cluster, old, tax=19)
-    errors, warnings = await check(store, old, purse(2, {1: rename}, total=int, vat=int))
-    assert not errors
-    assert "state.tax: upgrade_state lacks a conversion" in warnings
-    await cluster.restart(strict := purse(2, {1: rename}, STRICT, total=int, vat=int))
+    new = purse(2, {1: rename}, total=int, vat=int)
+    assert "state.tax: upgrade_state lacks a conversion" in (await check(store, old, new))[0]
+    await cluster.restart(new)
     with pytest.raises(InvocationFailed, match=r"state\.tax"):
-        await put(cluster, strict)
+        await put(cluster, new)
 
 
 @pytest.mark.parametrize(
@@ -382,7 +360,7 @@ async def test_second_renamed_field_is_not_covered_by_the_conversion_of_the_firs
 )
 async def test_check_finds_a_mistake_in_a_step_without_reading_actors(deploy, store, step, cause):
     await deploy()
-    assert cause in (await check(store, CENTS, purse(2, {1: step}, STRICT, total=Decimal), reads_actors=False))[0]
+    assert cause in (await check(store, CENTS, purse(2, {1: step}, total=Decimal), reads_actors=False))[0]
 
 
 async def test_check_warns_of_a_version_that_is_used_again_after_a_rollback(deploy, store):
