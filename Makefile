@@ -46,8 +46,8 @@ docs: .venv-full/group-docs ## build the documentation into site/
 	$(BIN)/python -m sphinx -b html -W --keep-going -q docs site
 	@echo "Open site/index.html"
 
-record: .venv-full/installed ## rewrite the baselines: API lists, reference tables, golden files and Raft transcripts
-	$(BIN)/pytest -q --record $(addprefix tests/,releases/test_api.py docs/test_tables.py \
+record: .venv-full/installed ## rewrite the baselines: reference tables, golden files and Raft transcripts
+	$(BIN)/pytest -q --record $(addprefix tests/,docs/test_tables.py \
 		compiler/test_messages.py compiler/test_services.py cluster/raft/test_transcripts.py)
 
 clean: ## remove environments and build output

@@ -42,7 +42,7 @@ def pytest_addoption(parser):
     parser.addoption(
         "--record",
         action="store_true",
-        help="rewrite the Raft transcripts, the generated parts of pages and the API lists",
+        help="rewrite the Raft transcripts and the generated parts of pages",
     )
 
 

@@ -72,7 +72,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, upgrade, cluster, load, protocols, adapters, pythons, systems]
+        part: [tests, cluster, load, protocols, adapters, pythons, systems]
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:

@@ -1,4 +1,4 @@
-"""The program of the nodes: accounts that list the operations applied to them. It also runs on release 3c412de."""
+"""The program of the nodes: accounts that list the operations applied to them. It also runs on the last release."""
 
 from orbit_net.errors import TransactionAborted
 from orbit_net.model import AddressableReference, key_of

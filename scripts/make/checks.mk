@@ -15,7 +15,7 @@ isolated = LOGNAME=$$(id -un)-isolated sh scripts/loopback_only.sh $(1); status=
 	if [ $$status = 69 ]; then $(call without,a network namespace); else exit $$status; fi
 
 # The tests that depend on the interpreter.
-UNIT := -m 'not once and not stress' --ignore-glob='tests/releases/test_api*' --ignore-glob='tests/releases/test_*_upgrade.py' \
+UNIT := -m 'not once and not stress' --ignore-glob='tests/releases/test_*_upgrade.py' \
 	$(addprefix --ignore=tests/,compiler grpclib_api docs interop telemetry tools system/chaos system/conformance) \
 	$(addprefix --ignore=tests/cluster/,auth directory keyspace node)
 # The tests that PyPy's garbage collector, JIT, sockets or TLS can affect.
@@ -26,12 +26,9 @@ THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rp
 MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
 KILLS := tests/cluster/raft tests/cluster/transactions
-CHANGES := tests/releases/test_changes.py
 # Collecting only the files with a mark spares each worker the import of the whole suite.
 marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
-FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(KILLS) $(CHANGES)),$(call marked,stress))
-# What a program prints on an older release changes only if the program is edited.
-RECENT_CHANGES := -k 'not 0.3.0 and not 0.4.0 and not 0.5.0'
+FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(KILLS)),$(call marked,stress))
 # The tests of threads, signals and cancellation, which a new Python or anyio breaks first.
 CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio cluster/state/test_closing.py) \
 	$(addprefix tests/rpc/server/test_,cancellation.py cancelled_work.py default_signals.py fork.py signals.py stop_signals.py) \
@@ -48,7 +45,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	$(addprefix tests/rpc/transport/,sockets/test_socket_stream.py sockets/test_loss.py security/test_tls.py) \
 	-k 'not (600 and trio or every_module)'
 
-.PHONY: release-check generated portable readme-newest slow release-tier upgrade changes kills postgres floods costs timed mutants wallets \
+.PHONY: release-check generated portable readme-newest slow release-tier kills postgres floods costs timed mutants wallets \
 	silence demo-etcd threads eager uvloop pure interop proxies grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
 	web-clients manual-layout web-channel windows hosts oldest
 
@@ -88,16 +85,6 @@ slow: .venv/installed .venv-full/group-integrations node-tools tonic-peer ## run
 release-tier: .venv-full/group-integrations .tools/datadog/installed .tools/betterproto1/installed node-tools go-programs ## run the release tier, without interop, stress and timed tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=release --ignore=tests/interop \
 		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop=tests/cluster/)
-
-# With TESTS, a test whose program is not installed skips itself, and the report says so.
-UPGRADE_PROGRAMS := .venv-full/group-integrations .venv-full/group-docs .tools/datadog/installed .tools/betterproto1/installed \
-	node-tools go-programs tonic-peer
-upgrade: .venv-full/installed $(if $(TESTS)$(filter gate quick,$(TIER)),,$(UPGRADE_PROGRAMS)) ## run the previous release's tests, unedited: TESTS=path TIER=quick FROM=0.7.0
-	PYTHONPATH=tests $(BIN)/python -m support.previous_release --jobs $(JOBS) $(addprefix --release=,$(FROM)) \
-		$(addprefix --tier=,$(TIER)) $(TESTS)
-
-changes: .venv-full/installed ## run the programs that show a wrong result, now and on the release before its change
-	$(BIN)/pytest $(PARALLEL) -m stress $(CHANGES) $(call pick,$(RECENT_CHANGES))
 
 kills: .venv-full/installed ## run the stress tests of Raft and transactions: killed processes and reference cycles
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(KILLS) $(call pick,-k 'not trio')

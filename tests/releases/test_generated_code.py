@@ -1,6 +1,6 @@
-"""Code that the generator of an earlier release wrote works with the current package.
+"""Code that the generator of the last release wrote works with the current package.
 
-``generated-RELEASE.tar.gz`` holds ``shop.proto`` and the output of that release's
+``generated-COMMIT.tar.gz`` holds ``shop.proto`` and the output of that release's
 ``orbit-net gen --out generated shop.proto``.
 """
 
@@ -11,7 +11,6 @@ from importlib import import_module
 from pathlib import Path
 
 import anyio
-import betterproto2
 import pytest
 
 from orbit_net import sync
@@ -22,17 +21,16 @@ from orbit_net.proto.grpc.reflection.v1.services import ServerReflectionStub
 from orbit_net.reflection import Reflection
 from orbit_net.server import Server, current_call
 from orbit_net.status import Status
-from support.releases import ALL_COMMITS
+from support.releases import COMMITS, LAST
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture
-def package(release, tmp_path, monkeypatch):
-    """The name of the importable proto package that ``release`` generated."""
-    if release in ("18dab76", "3c412de") and betterproto2.__version__.startswith("0.9."):
-        pytest.skip("not applicable: its messages are from the plugin of betterproto2 0.10, and need that version")
+def package(tmp_path, monkeypatch):
+    """The name of the importable proto package that the last release generated."""
+    release = COMMITS[LAST]
     root = f"generated_{release}"
     with tarfile.open(Path(__file__).with_name(f"generated-{release}.tar.gz")) as archive:
         archive.extractall(tmp_path, filter="data")
@@ -88,8 +86,7 @@ def item_with_every_field(messages):
     )
 
 
-@pytest.mark.parametrize("release", ALL_COMMITS)
-async def test_async_stub_and_reflection_generated_by_old_releases_still_work(package, messages, address):
+async def test_async_stub_and_reflection_generated_by_the_last_release_still_work(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     async with Channel(address) as channel:
         shop = import_module(f"{package}.services").ShopStub(channel, timeout=HANG)
@@ -111,9 +108,7 @@ async def test_async_stub_and_reflection_generated_by_old_releases_still_work(pa
         assert b"Trade" in response.file_descriptor_response.file_descriptor_proto[0]
 
 
-# 18dab76 had no blocking stubs.
-@pytest.mark.parametrize("release", ALL_COMMITS[1:])
-async def test_blocking_stub_generated_by_old_releases_still_works(package, messages, address):
+async def test_blocking_stub_generated_by_the_last_release_still_works(package, messages, address):
     item, full = messages.Item, item_with_every_field(messages)
     two = [item(count=1), item(count=2)]
 

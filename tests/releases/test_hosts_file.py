@@ -1,4 +1,4 @@
-"""The file ``votes/.hosts.json`` keeps its format, and earlier releases ignore it."""
+"""The file ``votes/.hosts.json`` keeps its format, so a rollback keeps it."""
 
 import os
 import shutil
@@ -13,7 +13,7 @@ from orbit_net._cluster.transactions.storage.hosts import Host, read_hosts, writ
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.transactions import TransactionId, TransactionNode, TransactionOperation, move_states
-from support.releases import COMMITS, check_out
+from support.releases import COMMITS, LAST, check_out
 from support.timeouts import HANG
 
 FIXTURE = Path(__file__).parent / "data" / "hosts-1.json"
@@ -74,9 +74,8 @@ def test_format_1_of_the_hosts_file_is_read_and_written(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.8.0", "0.9.0"])
-def test_earlier_release_opens_a_folder_with_the_hosts_file_and_keeps_it(tmp_path, version):
-    release = check_out(COMMITS[version], tmp_path / "release")
+def test_last_release_opens_a_folder_with_the_hosts_file_and_keeps_it(tmp_path):
+    release = check_out(COMMITS[LAST], tmp_path / "release")
     anyio.run(pay_and_move, tmp_path)
     hosts = read_hosts(tmp_path / "b" / "votes")
     assert hosts["default:b"].log_id
@@ -88,5 +87,5 @@ def test_earlier_release_opens_a_folder_with_the_hosts_file_and_keeps_it(tmp_pat
         text=True,
         timeout=HANG,
     )
-    assert (done.stdout.split(), done.stderr) == ([version, "70"], "")
+    assert (done.stdout.split(), done.stderr) == ([LAST, "70"], "")
     assert read_hosts(tmp_path / "b" / "votes") == hosts

@@ -23,10 +23,13 @@ COMMITS = {
     "0.9.0": "ce8556d1",
     "0.10.0": "65f3392a",
     "0.11.0": "4c4f3d42",
+    "0.12.0": "798a1f5d",
 }
 """The commit of each release since 0.2.0, the oldest first."""
 ALL_COMMITS = ["18dab76", "3c412de", *COMMITS.values()]
-"""Every released commit, the oldest first. Each has stored data and generated code in ``tests/releases``."""
+"""Every released commit, the oldest first. Each has stored data in ``tests/releases``."""
+LAST = list(COMMITS)[-1]
+"""The release whose documented programs, generated code and nodes work with the current code."""
 CHANGELOG = ROOT / "CHANGELOG.md"
 
 

@@ -103,11 +103,13 @@ TRANSPORTS = (
 """Path prefixes of all tests of the four transports and the pool."""
 GATE = (
     *TRANSPORTS,
-    # The README, and the names, generated code and stored data of every release.
+    # The README, the last release's names, generated code and nodes, and the stored data of every release.
     "docs/test_readme.py",
     "releases/test_actor_records.py",
+    "releases/test_documented_names.py",
     "releases/test_generated_code.py",
-    "releases/test_moved_modules.py",
+    "releases/test_public_classes.py",
+    "releases/test_rolling_upgrade.py",
     "releases/test_stored_",
     # Rules for the whole source and manual, which any change can break.
     "base/test_log_filter.py",

@@ -1,4 +1,4 @@
-"""The application of the rolling upgrade under durable load. It also runs on releases since 0.2.0.
+"""The application of the rolling upgrade under load. It also runs on the last release.
 
 Calls go only from payers to payees, so they form no cycle.
 """
@@ -82,3 +82,12 @@ class Account(Actor[Book]):
         self.state.changed = datetime(2026, 7, 1, 12, tzinfo=ZONE)
         if self.state.versions[-1:] != [orbit_net.__version__]:
             self.state.versions.append(orbit_net.__version__)
+
+
+def new_node(config):
+    """Return a node that also hosts the participants of ``administration.app``, which its folder has as ``app``."""
+    import app
+
+    node = app.new_node(config)
+    node.register(Account)
+    return node

@@ -20,7 +20,7 @@ __all__ = ["Member"]
 
 
 class LinearizableResolver(EtcdNodeResolver):
-    """As a subclass, it gets no serializable reads. It sends the requests of a node of 0.5.0."""
+    """As a subclass, it gets no serializable reads."""
 
 
 class GatewayResolver(EtcdNodeResolver):
