@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.aio.steps import in_steps as in_steps  # its former import path, which must keep working
 from orbit_net._rpc.call_variables import handled_call
 from orbit_net._rpc.call_variables import inherited_deadline as inherited_deadline
 

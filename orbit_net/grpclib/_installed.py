@@ -46,7 +46,6 @@ from orbit_net._rpc.server.call_state import HIDDEN
 from orbit_net._rpc.server.request import NO_HANDLER
 from orbit_net.grpclib import client, handlers, server, testing
 from orbit_net.grpclib._caller_context import Caller, CallerContexts
-from orbit_net.grpclib._names import FormerName
 from orbit_net.grpclib._translation import DeferredStream, TranslatedStream, connect_error
 from orbit_net.server import ConnectionLimits
 
@@ -61,7 +60,6 @@ __all__ = ["Channel", "ChannelFor", "Server"]
 class Channel(client.Channel):
     """``grpclib.client.Channel`` on orbit_net."""
 
-    _channel = FormerName(None)
     _orbit_checks_address = False
     _orbit_contexts: CallerContexts | None = None
 
@@ -134,7 +132,6 @@ async def _report_cancellation(call: ServerStream[Any, Any]) -> None:
 class Server(server.Server):
     """``grpclib.server.Server`` on orbit_net."""
 
-    _running = FormerName(None)
     _orbit_connection_limits = ConnectionLimits(total=sys.maxsize, per_peer=sys.maxsize)  # no argument could raise them
     _orbit_handlers_class = _Handlers
     # grpclib's close() leaves connections open, so a reply that was just sent always arrives.

@@ -19,7 +19,6 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.grpclib._buffers import returning_bytes
 from orbit_net.grpclib._connecting import asyncio_loop
 from orbit_net.grpclib._forwarding import other_names
-from orbit_net.grpclib._names import FormerName
 from orbit_net.grpclib.config import Configuration, server_settings
 from orbit_net.grpclib.encoding.proto import status_details_codec as details_codec
 from orbit_net.grpclib.handlers import Handlers
@@ -86,7 +85,6 @@ class Server(grpclib.server.Server):
     _orbit_handlers_class = Handlers
     _orbit_waits_for_idle = False
     _orbit_connection_limits = server.ConnectionLimits()
-    _running = FormerName("_orbit_handlers")
 
     def __init__(
         self,

@@ -105,7 +105,6 @@ OWN_CLASSES = {
     "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",
     "_rpc/codec/classes/oneofs.py",
-    "_rpc/server/settings.py",
     "message.py",
 }
 """Modules that only complete our own classes and their subclasses, or cache a value on a class under our own name."""

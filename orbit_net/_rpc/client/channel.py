@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from copy import copy
 from dataclasses import replace
 from functools import partial
 from random import Random, SystemRandom
@@ -14,7 +13,6 @@ import anyio
 from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable, entered_twice
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.deprecation import RenamedMember
 from orbit_net._base.public import set_module
 from orbit_net._base.switches import check_load_control
 from orbit_net._base.validation import Timeout, capable, instance, invalid_argument, remaining, timeout_of
@@ -244,18 +242,6 @@ class Channel(compat.CallMaker, Openable):
             reply = await GreeterStub(channel).say(Hello(name="Ada"), timeout=1.0)
     """
 
-    # Deprecated names.
-    line = RenamedMember("transport")
-    retrying = RenamedMember("retries")
-    chain = RenamedMember("context.chain")
-    listeners = RenamedMember("context.events.listeners")
-    decode_details = RenamedMember("context.events.decode_details")
-    dispatch_request = RenamedMember("context.events.dispatch_request")
-    dispatch_message = RenamedMember("context.events.dispatch_message")
-    dispatch_reply = RenamedMember("context.events.dispatch_reply")
-    dispatch_initial_metadata = RenamedMember("context.events.dispatch_initial_metadata")
-    dispatch_trailing_metadata = RenamedMember("context.events.dispatch_trailing_metadata")
-
     def __init__(
         self,
         target: str,
@@ -340,9 +326,7 @@ class Channel(compat.CallMaker, Openable):
         is_valid_setting = authority and authority.isascii() and authority.isprintable()  # a resolver's may not be
         if self.settings.authenticate is None or not is_valid_setting:
             return self.settings
-        settings = copy(self.settings)  # replace() would call the constructor, which a subclass may have changed
-        object.__setattr__(settings, "authority", authority)
-        return settings
+        return replace(self.settings, authority=authority)
 
     def _method_table(self, authority: str, content_type: bytes) -> MethodTable:
         make = MethodTable if self._web is None else self._web.method_table

@@ -1,8 +1,5 @@
 """Sans-IO HTTP/2 and gRPC framing. Nothing here awaits, does I/O, logs, reads a clock or uses randomness."""
 
-from typing import TYPE_CHECKING
-
-from orbit_net._base.deprecation import renamed_names
 from orbit_net._rpc.http2.connection import H2Connection
 from orbit_net._rpc.http2.connection_age import ConnectionAgeSettings
 from orbit_net._rpc.http2.counters import Counters
@@ -51,8 +48,3 @@ __all__ = [
     "TrailersReceived",
     "WireSettings",
 ]
-
-if not TYPE_CHECKING:  # the names of the former orbit_net.wire
-    __getattr__ = renamed_names(
-        __name__, {"Connection": "orbit_net._rpc.http2.H2Connection", "Traffic": "orbit_net._rpc.http2.Counters"}
-    )

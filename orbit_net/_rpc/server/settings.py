@@ -13,13 +13,11 @@ a client that announces no limit on headers, as with Connect and gRPC-Web.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields, replace
-from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, get_args
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final, Literal, Protocol, get_args
 
 from grpclib.const import Status
 
-from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Seconds, instance, invalid_argument, seconds, settle, whole
 from orbit_net._rpc.http2 import (
@@ -52,25 +50,7 @@ _GROUPS: Final[Mapping[str, type]] = {
 }
 
 
-def _accept_old_order(cls: type[ServerSettings]) -> type[ServerSettings]:
-    """Also accept positional arguments in the order that had ``keepalive`` directly after ``backlog``."""
-    init = cls.__init__
-    index = [each.name for each in fields(cls)].index("response_headers")
-
-    @wraps(init)
-    def reorder(self: ServerSettings, *arguments: Any, **keywords: Any) -> None:
-        if len(arguments) > index and isinstance(arguments[index], ServerKeepaliveSettings):
-            warn_deprecated("ServerSettings() with keepalive as its 12th argument", "keepalive=")
-            headers = keywords.pop("response_headers", fields(cls)[index].default)
-            arguments = (*arguments[:index], headers, *arguments[index:])
-        init(self, *arguments, **keywords)
-
-    cls.__init__ = reorder  # type: ignore[method-assign]
-    return cls
-
-
 @set_module("orbit_net.server")
-@_accept_old_order
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
     """Limits and timeouts of a server. Sizes are in bytes, times in seconds.

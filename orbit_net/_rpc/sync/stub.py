@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 from grpclib.const import Cardinality
 
 from orbit_net._base.public import set_module
+from orbit_net._base.read_only import refuse_options
 from orbit_net._base.validation import invalid_argument
-from orbit_net._rpc.client.stub import UNARY_UNARY, CallInfo, check_requests, reply_to
+from orbit_net._rpc.client.stub import UNARY_UNARY, CallInfo, CallOptions, check_requests, reply_to
 from orbit_net._rpc.client.stub import Stub as AsyncStub
 from orbit_net._rpc.sync.channel import Channel
 from orbit_net._rpc.sync.client_stream import ClientStream
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.client.call import ClientStream as AsyncStream
     from orbit_net._rpc.client.channel import Channel as AsyncChannel
-    from orbit_net._rpc.client.stub import CallOptions
     from orbit_net._rpc.sync.loop_thread import LoopThread
 
 
@@ -45,6 +45,9 @@ class Stub:
     immediately and cancels the call.
     """
 
+    if not TYPE_CHECKING:  # a visible __setattr__ would make type checkers accept any assignment
+        __setattr__ = refuse_options(CallOptions.__annotations__, "with_options")
+
     def __init__(self, channel: Channel, **options: Unpack[CallOptions]) -> None:
         if not isinstance(channel, Channel):
             raise invalid_argument("channel", channel, "a Channel of orbit_net.sync")
@@ -59,10 +62,6 @@ class Stub:
         stub = copy(self)
         stub._calls = self._calls.with_options(**options)  # noqa: SLF001 - it is one of these
         return stub
-
-    def having(self, **options: Unpack[CallOptions]) -> Self:
-        """Return a copy of the stub with different default call options. An alias of :meth:`with_options`."""
-        return Stub.with_options(self, **options)
 
     def _unary_unary(
         self,

@@ -8,7 +8,6 @@ from typing import Final
 import betterproto2
 
 from orbit_net import sync
-from orbit_net._base.deprecation import DeprecatedMember
 from orbit_net.client import Channel, Stub
 from orbit_net.server import Service
 
@@ -22,9 +21,7 @@ class _Message(betterproto2.Message):
 
 def _attributes(instance: object) -> frozenset[str]:
     annotated = (name for cls in type(instance).__mro__ for name in vars(cls).get("__annotations__", ()))
-    # An rpc may replace a deprecated alias: reserving those names would rename methods that are generated today.
-    current = (name for name in dir(instance) if not isinstance(getattr(type(instance), name, None), DeprecatedMember))
-    return frozenset([*current, *annotated])
+    return frozenset([*dir(instance), *annotated])
 
 
 METHODS: Final = (

@@ -37,9 +37,6 @@ from orbit_net.server import Service
 Gen = Callable[[dict[str, str]], str]
 Import = Callable[[str], ModuleType]
 
-ALIASES = {"compression", "deadline", "hash_key", "metadata", "retry", "timeout", "wait_for_ready"}
-"""Deprecated attributes of a stub. Calls do not read them, so an rpc keeps such a name and replaces the attribute."""
-
 
 def _proto(text: str, package: str = "a") -> dict[str, str]:
     return {f"{package}.proto": f'syntax = "proto3"; package {package};\n{text}'}
@@ -67,7 +64,7 @@ def _classes(text: str) -> dict[str, Any]:
 
 
 def _attributes(made: object) -> set[str]:
-    return {name for name in dir(made) if not name.startswith("__")} - ALIASES
+    return {name for name in dir(made) if not name.startswith("__")}
 
 
 def _clashing(*names: str) -> set[str]:
@@ -76,8 +73,8 @@ def _clashing(*names: str) -> set[str]:
 
 
 def test_reserved_names_cover_all_stub_service_and_message_attributes() -> None:
-    assert {"having", "channel", "_options", "_unary_unary"} <= METHODS
-    assert _clashing(*dir(Stub), *dir(Service), *vars(Stub(Channel("h:1")))) - METHODS == ALIASES
+    assert {"with_options", "channel", "_options", "_unary_unary"} <= METHODS
+    assert _clashing(*dir(Stub), *dir(Service), *vars(Stub(Channel("h:1")))) <= METHODS
     assert {"parse", "load", "dump", "to_dict", "is_set", "_unknown_fields", "_betterproto"} < FIELDS
     assert _clashing(*dir(betterproto2.Message)) <= FIELDS
     assert all(name.startswith("_orbit_net_") for name in _clashing(*dir(Message)) - FIELDS)

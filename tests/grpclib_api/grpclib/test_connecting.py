@@ -145,7 +145,7 @@ async def test_reconnect_that_no_call_has_started_passes_the_override():
 
     async with serving() as (_, port), Once(port=port) as channel:
         await store(channel)
-        native = channel._channel
+        native = channel._orbit_channel
         channel._protocol.processor.close()
         await native.wait_for_state_change(native.state)
         native.connect()
@@ -159,7 +159,7 @@ async def test_override_makes_the_next_connection_after_the_server_has_gone(anyi
             async with serving() as (_, channel._port):
                 assert await store(channel) == "secret"
             while channel._connected:
-                await channel._channel.wait_for_state_change(channel._channel.state)
+                await channel._orbit_channel.wait_for_state_change(channel._orbit_channel.state)
 
 
 async def test_override_runs_in_the_callers_context_and_may_make_a_call_under_its_lock():
@@ -269,7 +269,7 @@ async def test_override_in_a_subclass_of_grpclibs_own_channel_runs_or_is_rejecte
 async def test_wrapped_channel_rejects_an_override_that_it_cannot_run():
     async with ChannelFor([Vault()]) as channel:
         with pytest.raises(ConfigurationError, match="override"):
-            await store(Idle.over(channel._channel))
+            await store(Idle.over(channel._orbit_channel))
 
 
 @pytest.mark.parametrize("kind", [Channel, Idle])
@@ -362,4 +362,4 @@ async def test_stream_marked_as_cancelled_outlives_its_handler_until_either_side
                     await stream.cancel()
                 await call.cancel()
         await anyio.wait_all_tasks_blocked()
-        assert not testing._server._running._running
+        assert not testing._server._orbit_handlers._running

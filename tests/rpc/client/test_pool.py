@@ -680,3 +680,10 @@ def test_endpoint_error_rate_covers_the_last_minute():
     for now in range(1_000, 100_000, 10):
         traffic.count(size, now, failed=False)
     assert traffic.error_rate(100_000.0) == 0
+
+
+@pytest.mark.once
+@pytest.mark.parametrize("name", ["tls", "interceptors", "breaker"])
+def test_assignment_of_a_pool_argument_raises_and_names_the_constructor(name):
+    with pytest.raises(AttributeError, match=rf"use ConnectionPool\({name}="):
+        setattr(ConnectionPool(), name, None)

@@ -289,21 +289,6 @@ def test_old_stats_and_call_info_names_are_aliases_of_the_new_classes():
     assert sync.CallInfo is sync.CallInfo
 
 
-async def test_stub_options_can_be_set_even_if_an_rpc_is_named_with_options():
-    """A generated stub may have shadowed ``with_options`` before the method existed."""
-
-    class Shadowing(EchoStub):
-        def with_options(self, request):
-            raise AssertionError("this is an rpc")
-
-    async with in_memory() as (_, channel, stub):
-        for limited in (stub.with_options(timeout=0), Shadowing(channel).with_options(timeout=0)):
-            with pytest.raises(RpcError) as raised:
-                await limited.unary(b"x")
-            assert raised.value.status is Status.DEADLINE_EXCEEDED
-        assert await stub.unary(b"x") == b"x"
-
-
 class Telling(Echo):
     """Sends metadata around its reply, or refuses."""
 
@@ -519,3 +504,22 @@ async def test_bidi_call_streams_an_iterable_and_closes_it_on_exit():
         with pytest.raises(TypeError, match="an iterable of bytes"):
             stub.chat(5)
         await assert_no_leaks(server, channel)
+
+
+@pytest.mark.once
+@pytest.mark.parametrize("name", client.CallOptions.__annotations__)
+def test_assignment_of_a_call_option_raises_and_names_with_options(name):
+    with sync.Channel("localhost:1") as channel:
+        for stub in (HealthStub(client.Channel("localhost:1")), sync.Stub(channel)):
+            with pytest.raises(AttributeError, match=rf"Stub\.{name}; use with_options\({name}="):
+                setattr(stub, name, None)
+            assert not hasattr(stub, name)
+
+
+async def test_rpc_with_the_name_of_a_call_option_can_be_replaced():
+    class Jobs(EchoStub):
+        retry = EchoStub.unary
+
+    stub = Jobs(client.Channel("localhost:1"))
+    stub.retry = mock.AsyncMock(return_value=b"replaced")
+    assert await stub.retry(b"") == b"replaced"
