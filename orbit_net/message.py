@@ -24,8 +24,6 @@ Generated code imports this module, so its names and arguments never change. A g
     class _OrderExtensions(_pb.Message, extends="shop.Order", pool=default_message_pool):
         shop_note: "str | None" = _pb.declare(100, "string", optional=True, name="shop.note")
 
-Code of earlier releases has ``@dataclass(eq=False, repr=False)`` and ``_pb.field`` instead.
-
 The class of an enum or message field is read from the field's annotation, as betterproto2 does.
 
 The well-known types declare their fields like any other message, and inherit their special methods from a base class:
@@ -47,7 +45,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, d
 import betterproto2
 from betterproto2 import Casing, OutputFormat
 
-from orbit_net._base.constructors import constructors
 from orbit_net._rpc.codec import times
 from orbit_net._rpc.codec.classes.deferred import defer_dataclass
 from orbit_net._rpc.codec.classes.oneofs import enforce_oneofs
@@ -233,7 +230,6 @@ class _ClassMetadata(betterproto2.ProtoClassMetadata):
     __objclass__ = betterproto2.Message
 
 
-@constructors("parse", "from_dict", "from_json")
 class Message(betterproto2.Message):
     """Base class of generated protobuf messages. Every conversion and copy uses the codec of orbit_net.
 
@@ -241,8 +237,7 @@ class Message(betterproto2.Message):
     registered. A subclass that passes ``extends`` instead declares protobuf extensions of the named message, so that
     they can be converted to and from JSON.
 
-    ``parse``, ``from_dict`` and ``from_json`` return a new message. Called on a message that the program still holds,
-    they leave it unchanged and warn: with a :class:`RuntimeWarning` if it is empty, and else in the log.
+    ``parse``, ``from_dict`` and ``from_json`` are class methods, as in betterproto2: they return a new message.
     """
 
     if TYPE_CHECKING:  # betterproto2 evaluates the annotations of all bases in the module of the generated class
@@ -519,7 +514,7 @@ class AnyBase(Message):
             raise EncodeError(f"cannot pack {what}: it is not a message with a known protobuf name")
         packed = cls()
         packed.type_url = urls.get(kind, f"{URL_PREFIX}{name}")
-        # Classes generated earlier have betterproto2's `bytes`, which changes some values.
+        # Classes from betterproto2's plugin have its `bytes`, which changes some values.
         packed.value = serialize(message) if is_compilable(kind) else MessageCodec().encode(message, kind)
         return packed
 

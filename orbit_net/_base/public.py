@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import MISSING, fields
 from enum import Enum
-from typing import TYPE_CHECKING, Any, ForwardRef, TypeVar
+from typing import TYPE_CHECKING, ForwardRef, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
 Class = TypeVar("Class", bound=type)
 
@@ -30,30 +29,11 @@ def set_module(module: str) -> Callable[[Class], Class]:
             if isinstance(text, str) and text not in _BUILTIN:
                 annotations[name] = ForwardRef(text, is_argument=False, module=cls.__module__, is_class=True)
         cls.__module__ = module
-        if "__slots__" in vars(cls) and "__dataclass_fields__" in vars(cls) and "__setstate__" in vars(cls):
-            cls.__setstate__ = _restore_fields  # type: ignore[attr-defined]
         if "__firstlineno__" in vars(cls):  # Python 3.13.0 would show that line of the public module as the source
             delattr(cls, "__firstlineno__")
         return cls
 
     return decorate
-
-
-def _restore_fields(self: Any, state: Sequence[Any]) -> None:
-    """Unpickle a frozen dataclass with slots, whose state is a list of values without names.
-
-    An older release has pickled fewer values. A new field is always added after the constructor's other arguments, so
-    the last of those are the missing ones, and get their defaults.
-    """
-    all_fields = fields(self)
-    missing = len(all_fields) - len(state)
-    added = [one for one in all_fields if one.init][-missing:] if missing > 0 else []
-    stored = [one for one in all_fields if one not in added]
-    for field, value in zip(stored, state, strict=False):  # a newer release has pickled more
-        object.__setattr__(self, field.name, value)
-    for field in added:
-        default = field.default if field.default_factory is MISSING else field.default_factory()
-        object.__setattr__(self, field.name, default)
 
 
 def is_value(cls: type) -> bool:

@@ -94,7 +94,6 @@ PLACEHOLDERS = {
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
-    "_base/constructors.py",
     "_base/deprecation.py",
     "_base/moved.py",
     "_base/public.py",

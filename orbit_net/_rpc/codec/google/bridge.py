@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import Any, Final, TypeVar, cast
 
 from orbit_net._rpc.codec.codec import MessageCodec
@@ -11,15 +10,6 @@ from orbit_net._rpc.codec.google.pools import find_descriptor, google
 _Message = TypeVar("_Message")
 
 _CODEC: Final = MessageCodec()
-
-
-def __getattr__(name: str) -> Any:
-    """Find ``apply_mask``, which an older pickle names in this module."""
-    if name != "apply_mask":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return import_module("orbit_net._rpc.codec.google.field_masks").apply_mask
-
-
 _FIRST_CUSTOM_OPTION: Final = 1000
 
 
@@ -27,7 +17,7 @@ def descriptor_of(subject: object, /) -> Any:
     """Return google.protobuf's ``Descriptor`` of a message or its class, or the ``MethodDescriptor`` of a call.
 
     A call is the argument of an interceptor, or the result of :func:`~orbit_net.server.current_call`. Raises
-    :class:`LookupError` if there is no descriptor, as in code from a release without this module.
+    :class:`LookupError` if there is no descriptor, as for a class from betterproto2's plugin.
     """
     given: Any = subject
     if hasattr(given, "_request_type"):  # a client's call
