@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial, wraps
-from inspect import getattr_static, iscoroutinefunction, signature, unwrap
+from inspect import getattr_static, iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -58,16 +58,8 @@ def _fixtures_of(plugin: object) -> Iterator[str]:
         if not hasattr(definition, "name"):
             continue
         name = definition.name or attribute
-        if not _extends(value, name):
+        if name not in signature(value).parameters:  # else it extends the fixture that it overrides, which may be ours
             yield name
-
-
-def _extends(fixture: Any, name: str) -> bool:
-    """Return whether a fixture requests the one that it overrides, which may be ours."""
-    if name in signature(fixture).parameters:
-        return True
-    code = getattr(unwrap(fixture), "__code__", None)
-    return code is not None and "getfixturevalue" in code.co_names and name in code.co_consts
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:

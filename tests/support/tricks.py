@@ -48,7 +48,6 @@ CODE_OBJECTS = {
     "_rpc/codec/pb2/dispatch.py": "recognises the serializers of protobuf and proto-plus by the names that they use",
     "_rpc/codec/pb2/functions.py": "finds whether protobuf's encoder copies the values of a map",
     "grpcio/aio/_server.py": "recognises an async handler by its flags",
-    "testing/pytest.py": "finds whether another plugin's fixture requests ours with getfixturevalue",
 }
 """Reads of a function's bytecode object: its names, constants, flags or file."""
 

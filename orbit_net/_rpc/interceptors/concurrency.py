@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 from grpclib.const import Status
-from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.fork import fork_safe_lock
@@ -21,12 +20,14 @@ from orbit_net._rpc.overload.limits import has_timed_out
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.shedding import SHED, SHED_STATUSES, is_essential
 from orbit_net._rpc.overload.start_queue import MAX_KINDS
-from orbit_net._rpc.server.call import ServerStream
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from grpclib.exceptions import GRPCError
+
     from orbit_net._base.aio.backend import EventLoop
+    from orbit_net._rpc.server.call import ServerStream
 
 
 _counting: Final = fork_safe_lock()
@@ -81,7 +82,7 @@ class ConcurrencyLimit:
         self, call: ServerStream[Any, Any], proceed: Callable[[ServerStream[Any, Any]], Awaitable[None]], /
     ) -> None:
         """Run the call once fewer than ``limit`` calls are running, or reject it if the queue is full."""
-        if is_essential(getattr(call, "method", "")):
+        if is_essential(call.method):
             await proceed(call)
         elif self._methods is None:
             await self._enter(call)
@@ -120,12 +121,10 @@ class ConcurrencyLimit:
                 if not call.cancelled or has_timed_out(now - began, timeout):
                     limit.observe(now, now - began, concurrency, timeout, is_cancelled=call.cancelled)
 
-    def _rejection(self, call: object, message: str) -> GRPCError:
+    def _rejection(self, call: ServerStream[Any, Any], message: str) -> GRPCError:
         self.shed += 1
-        current_pacer().report_shed(getattr(call, "method", ""), "its ConcurrencyLimit is reached")
-        if isinstance(call, ServerStream):
-            return call._call_state.shed_error(message, self._status)
-        return GRPCError(self._status, message)  # a test has passed a stand-in
+        current_pacer().report_shed(call.method, "its ConcurrencyLimit is reached")
+        return call._call_state.shed_error(message, self._status)
 
     async def _enter(self, call: ServerStream[Any, Any]) -> None:
         with _counting:

@@ -33,7 +33,6 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 import anyio
 
 from orbit_net._base.aio.user_errors import close_iterator
-from orbit_net._rpc.server.call_state import CallState
 from orbit_net._rpc.server.threads import HandlerThread
 from orbit_net.errors import ConfigurationError
 
@@ -279,9 +278,7 @@ def _send_each(thread: HandlerThread, stream: ServerStream[Any, Any], replies: I
 
 async def _send_and_wait(stream: ServerStream[Any, Any], reply: object) -> None:
     await stream.send_message(reply)
-    state = stream._call_state
-    if type(state) is CallState:  # not a mock
-        await state.wait_for_room()  # a generator is paused until there is room for its next message
+    await stream._call_state.wait_for_room()  # a generator is paused until there is room for its next message
 
 
 async def send_all(stream: ServerStream[Any, Any], replies: Any) -> None:
@@ -302,7 +299,7 @@ async def send_all(stream: ServerStream[Any, Any], replies: Any) -> None:
                 await stream.send_message(reply)
                 del reply  # do not keep the message alive during backpressure
                 state = stream._call_state
-                if type(state) is CallState and state.senders is not None:  # a test may pass a mock
+                if state.senders is not None:
                     await state.wait_for_room()
             except anyio.get_cancelled_exc_class() as cancellation:
                 if stream.cancelled or not isasyncgen(iterator):

@@ -30,7 +30,7 @@ import sys
 import threading
 from collections import deque
 from contextlib import closing, suppress
-from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine, iscoroutinefunction, signature
+from inspect import CORO_CLOSED, getcoroutinestate, iscoroutine
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
@@ -98,10 +98,7 @@ async def stop_on_signals(
     with SignalWatch(signals, skip_duplicates=True) as watch:
         await watch.wait()
         async with TaskOwner("stop_on_signals") as tasks:
-            if _can_close(server):
-                tasks.start_soon(_close_on_signal, server, watch)
-            else:
-                tasks.start_soon(_ignore_signals, watch)
+            tasks.start_soon(_close_on_signal, server, watch)
             await server.drain(seconds)
     watch.expect_exit()
 
@@ -143,25 +140,11 @@ async def _drain_on_signals(server: StoppableServer, watch: SignalWatch, grace: 
         await _close_on_signal(server, watch)
 
 
-def _can_close(server: StoppableServer) -> bool:
-    """Return whether ``close()`` fits the protocol. Programs also pass objects of which only ``drain()`` does."""
-    try:
-        signature(server.close).bind()
-    except (AttributeError, TypeError, ValueError):
-        return False
-    return not iscoroutinefunction(server.close)
-
-
 async def _close_on_signal(server: StoppableServer, watch: SignalWatch) -> None:
     number = await watch.wait()
     _log.info("received %s: stopping immediately", number.name)
     watch.leave()
     server.close()
-
-
-async def _ignore_signals(watch: SignalWatch) -> None:
-    while True:
-        await watch.wait()  # a signal that nothing receives would count as a blocked loop
 
 
 def _warn_of_survivors(number: signal.Signals, tasks: list[anyio.TaskInfo], threads: list[threading.Thread]) -> None:

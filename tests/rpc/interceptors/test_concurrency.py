@@ -1,6 +1,7 @@
 """The ConcurrencyLimit interceptor: load shedding and queueing."""
 
 import re
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -123,14 +124,14 @@ async def test_cancelled_waiter_passes_its_concurrency_slot_to_the_next():
             await leave.wait()
 
         async def noting(call):
-            order.append(call)
+            order.append(call.method)
 
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(limit, "first", holding)
+            tasks.start_soon(limit, SimpleNamespace(method="first"), holding)
             await until(lambda: limit.active)
 
             async def waiting():
-                await knife(limit, "second", noting)
+                await knife(limit, SimpleNamespace(method="second"), noting)
 
             async def release():
                 for _ in range(3):
@@ -139,7 +140,7 @@ async def test_cancelled_waiter_passes_its_concurrency_slot_to_the_next():
 
             tasks.start_soon(waiting)
             await until(lambda: limit.waiting or knife.cut)
-            tasks.start_soon(limit, "third", noting)
+            tasks.start_soon(limit, SimpleNamespace(method="third"), noting)
             tasks.start_soon(release)
         assert (limit.active, limit.waiting) == (0, 0)
         assert order == (["third"] if knife.cut else ["second", "third"])

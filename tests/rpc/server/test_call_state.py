@@ -2,18 +2,14 @@
 
 import ast
 import re
-from copy import deepcopy
 from unittest import mock
 
 import pytest
 from grpclib.const import Cardinality
 from grpclib.events import RecvRequest, listen
-from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.server.call_state import CallState
 from orbit_net.server import ServerSettings, ServerStream, current_call
-from orbit_net.status import Status
-from support.echo import Echo
 from support.layout import ROOT, WRITTEN, tree_of
 from support.memory import in_memory
 from support.settle import assert_no_leaks
@@ -34,7 +30,7 @@ def test_every_field_of_a_call_is_declared():
         stores = [node for node in attributes(path) if isinstance(node.ctx, ast.Store)]
         return {node.attr for node in stores if ast.unparse(node.value) in owners}
 
-    assert assigned(OWNER, "self") == {"_call_state", "_compute", "message_size"}
+    assert assigned(OWNER, "self") == {"_call_state", "message_size"}
     assert assigned(OWNER, "state", "self._call_state") <= FIELDS
     assert assigned(OWNER.with_name("call_state.py"), "self") <= FIELDS
 
@@ -149,47 +145,3 @@ async def test_headers_for_listeners_go_through_the_override_of_a_subclass(metho
             await stream.send_message(b"1", end=True)
             assert await stream.recv_message() == b"1"
     assert stream.initial_metadata.get("tag") == "mine"
-
-
-async def test_subclass_that_wraps_a_mock_has_the_defaults():
-    async with ForwardingStream(mock.Mock()) as call:
-        call.initial_metadata = {"key": "value"}
-    assert (call.deadline, call.headers_sent, dict(call.initial_metadata)) == (None, False, {"key": "value"})
-
-
-class Fake(ServerStream):
-    method = "/test.Fake/Method"
-
-    def __init__(self):
-        self.recv_message = mock.AsyncMock()
-        self.send_message = mock.AsyncMock()
-
-
-def test_subclass_that_skips_the_constructor_has_the_defaults():
-    call = Fake()
-    call.on_receive(mock.AsyncMock())
-    with pytest.raises(GRPCError):
-        call.abort(Status.NOT_FOUND, metadata={"key": "value"})
-    assert (call.deadline, call.headers_sent, dict(call.trailing_metadata)) == (None, False, {"key": "value"})
-    assert not Fake().trailing_metadata
-
-
-@pytest.mark.parametrize(
-    "make",
-    [
-        Fake,
-        mock.AsyncMock,
-        lambda: mock.Mock(spec=ServerStream),
-        lambda: mock.create_autospec(ServerStream, instance=True),
-        lambda: deepcopy(mock.create_autospec(ServerStream, instance=True)),
-    ],
-    ids=["subclass", "mock", "spec", "autospec", "copy"],
-)
-async def test_generator_handler_sends_to_a_test_double(make):
-    async def replies(_):
-        yield b"a"
-        yield b"b"
-
-    call = make()
-    await Echo()._unary_stream(replies)(call)
-    assert call.send_message.await_args_list == [mock.call(b"a"), mock.call(b"b")]

@@ -320,13 +320,6 @@ def test_second_signal_ends_a_slow_or_blocked_drain(run, anyio_backend, drain, s
     assert program.status() == status
 
 
-@pytest.mark.parametrize("method", ["def unused(self", "async def close(self", "def close(self, reason"])
-def test_object_without_close_finishes_its_drain_after_a_second_signal(anyio_backend, method):
-    drain = f"await anyio.sleep(1); {SIGNAL}; await anyio.sleep(2.5); print('drained')"
-    program = STOP_ON_SIGNALS.format(drain=drain).replace("def close(self", method)
-    assert output_of(program, anyio_backend) == ["draining", "drained"]
-
-
 def test_duplicate_of_a_signal_does_not_end_a_blocked_drain(anyio_backend):
     drain = "time.sleep(2.5); await anyio.wait_all_tasks_blocked()"
     assert output_of(STOP_ON_SIGNALS.format(drain=drain), anyio_backend) == ["draining"]

@@ -59,11 +59,6 @@ def test_plugin_that_extends_our_fixture_does_not_hide_it(tmp_path, plugins):
     check(tmp_path, plugins, shop=shop, test_shop=USES_OURS)
 
 
-def test_plugin_that_requests_our_fixture_by_name_does_not_hide_it(tmp_path):
-    shop = "import pytest\n@pytest.fixture\ndef server(request):\n    return request.getfixturevalue('server')\n"
-    check(tmp_path, ["shop", OURS], shop=shop, test_shop=USES_OURS)
-
-
 def test_actor_cluster_takes_the_parameters_of_a_projects_virtual_time(tmp_path):
     conftest = "import pytest\n@pytest.fixture(params=[1, 2])\ndef virtual_time(virtual_time):\n    pass\n"
     check(tmp_path, [OURS], conftest=conftest, test_shop=USES_OURS)

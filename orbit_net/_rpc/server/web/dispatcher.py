@@ -313,7 +313,7 @@ class Dispatcher:
 
     def _health_status(self, name: str) -> str | None:
         """Return the name of a service's status, or None if it is not registered."""
-        reporters = [each for each in self._context.health if each._has_registry()]  # noqa: SLF001 - not public
+        reporters = self._context.health
         if not reporters:
             return None if name else "SERVING"
         reporter = max(reporters, key=lambda each: each._serves_grpc_health)  # noqa: SLF001 - not public

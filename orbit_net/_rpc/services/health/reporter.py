@@ -39,14 +39,6 @@ class HealthReporter:
     def _own_registry(self) -> HealthRegistry:
         raise NotImplementedError
 
-    def _has_registry(self) -> bool:
-        """Return False for a subclass that answers by itself, and has not called the constructor."""
-        try:
-            self._own_registry()
-        except AttributeError:
-            return False
-        return True
-
     def _has_given_registry(self) -> bool:
         """Return whether the program has chosen the registry."""
         return True
@@ -59,7 +51,7 @@ class HealthReporter:
         """Return the statuses that this service reports on a server whose health services are ``reporters``."""
         own = self._own_registry()
         for other in reporters:
-            if other is self or not other._has_registry() or other._own_registry() is own:
+            if other is self or other._own_registry() is own:
                 continue
             if not (self._has_given_registry() and other._has_given_registry()):
                 return CombinedHealth(self, other)

@@ -103,18 +103,6 @@ async def test_result_of_a_check_that_orbits_clients_cannot_refresh_does_not_cou
             assert await statuses(channel) == (SERVING, NOT_SERVING)
 
 
-async def test_subclass_without_a_registry_leaves_the_other_service_alone():
-    class Own(OrbitHealthService):
-        def __init__(self):
-            pass
-
-        async def check(self, request):
-            return shared.HealthCheckResponse(status=NOT_SERVING)
-
-    async with ChannelFor([Own(), GrpcHealthService(HealthRegistry())]) as channel:
-        assert await statuses(channel) == (NOT_SERVING, SERVING)
-
-
 async def test_health_service_that_the_serve_command_adds_follows_orbits():
     orbit = OrbitHealthService(HealthRegistry())
     await orbit.set_serving_status(NOT_SERVING)
