@@ -62,7 +62,6 @@ EXCEPTION_TEXTS = {
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
-    "_rpc/server/blocking.py": "recognises the errors of asyncio, trio, anyio and sniffio for a missing event loop",
     "_tools/cli/schema/message_formats.py": "takes the type or the field from protobuf's JSON errors",
 }
 """Decisions that depend on the wording of another library's or server's error. Each needs a test of that wording."""

@@ -560,7 +560,9 @@ class Channel(compat.CallMaker, Openable):
             LocalProtocolError: The path, the metadata or the compression is invalid.
         """
         effective = None
-        if timeout is not None or deadline is not None:
+        inherited = inherited_deadline.get()
+        # In a handler's thread, an inherited deadline is not in trio's time. Reading the clock rejects such a call.
+        if timeout is not None or deadline is not None or inherited is not None:
             try:
                 effective = earliest(self.timers.now(), effective, timeout, deadline)
             except RuntimeError:  # trio's clock works only in its own loop
@@ -574,7 +576,6 @@ class Channel(compat.CallMaker, Openable):
         if method.timeout is not None:
             self._owner.check_home()
             effective = earliest(self.timers.now(), effective, method.timeout)
-        inherited = inherited_deadline.get()
         if inherited is not None and (effective is None or (inherited < effective and binding_deadline() is not None)):
             effective = inherited
         if self.tally is not None:

@@ -1,8 +1,8 @@
 """Service methods that are plain functions and generators, and run in a thread pool."""
 
-import asyncio
 import functools
 import threading
+from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 
@@ -183,7 +183,6 @@ async def test_sync_handlers_that_return_awaitables_or_async_iterators_are_serve
         unary = wrapped(Echo.unary)
 
         def count(self, request):
-            anyio.current_time()
             return super().count(request)
 
         def sum(self, requests):
@@ -200,7 +199,7 @@ async def test_sync_handlers_that_return_awaitables_or_async_iterators_are_serve
             assert [reply async for reply in stub.chat([b"a"])] == [b"a"]
 
 
-async def test_handler_that_returns_an_iterator_runs_in_a_thread_if_marked_blocking():
+async def test_handler_that_returns_an_iterable_runs_in_a_thread():
     def name():
         return threading.current_thread().name.rpartition("_")[0].encode()
 
@@ -246,43 +245,80 @@ def test_handler_of_a_blocking_server_makes_blocking_calls():
             assert Stub(channel).unary(b"abc") == b"<<<"
 
 
-def in_executor(request):
-    return asyncio.get_running_loop().run_in_executor(None, bytes.upper, request)
-
-
-def with_clock(request):
-    anyio.current_time()
-    return anyio.to_thread.run_sync(bytes.upper, request)
-
-
-@pytest.mark.parametrize("start", [in_executor, with_clock])
-async def test_sync_handler_that_needs_the_event_loop_is_rerun_on_the_loop_thread(start, anyio_backend_name):
-    if start is in_executor and anyio_backend_name != "asyncio":
-        pytest.skip("not applicable: an idiom of asyncio")
-    threads = []
-
-    class Service(Echo):
-        def unary(self, request):
-            threads.append(threading.current_thread())
-            return start(request)
-
-    async with serving(Service()) as stub:
-        assert [await stub.unary(b"a"), await stub.unary(b"b")] == [b"A", b"B"]
-    assert threads[1:] == [threading.current_thread()] * 2
-
-
 @pytest.mark.parametrize("marked", [True, False])
-async def test_handler_known_to_be_blocking_is_not_rerun_on_the_event_loop_after_failing(marked):
+async def test_handler_that_needs_the_event_loop_fails_after_one_run_and_the_log_names_the_remedy(marked, caplog):
     requests = []
 
     def unary(self, request):
         requests.append(request)
-        return with_clock(request) if request else request
+        anyio.current_time()
+        return request
 
     service = type("Service", (Echo,), {"unary": blocking(unary) if marked else unary})
     async with serving(service()) as stub:
-        if not marked:
-            await stub.unary(b"")
-        with pytest.raises(RpcError):
-            await stub.unary(b"a")
-    assert requests.count(b"a") == 1
+        for request in (b"a", b"b"):
+            with pytest.raises(RpcError, match="UNKNOWN"):
+                await stub.unary(request)
+    assert requests == [b"a", b"b"]
+    assert "/test.Echo/Unary runs in a thread. If it needs the event loop, make it 'async def'" in caplog.text
+
+
+async def echo(request):
+    return request
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_on_loop"),
+    [("wrapper", True), ("partial", True), ("around an async wrapper", True), ("marked", False), ("annotated", False)],
+)
+async def test_only_an_unmarked_wrapper_of_an_async_def_runs_on_the_loop(kind, is_on_loop):
+    threads = set()
+
+    def wrapper(request) -> Awaitable[bytes]:
+        threads.add(threading.current_thread())
+        return echo(request)
+
+    @functools.wraps(lambda request: request)
+    async def async_wrapper(request):
+        return request
+
+    if kind != "annotated":
+        functools.update_wrapper(wrapper, async_wrapper if kind == "around an async wrapper" else echo)
+    if kind == "marked":
+        blocking(wrapper)
+    service = Echo()
+    service.unary = functools.partial(wrapper) if kind == "partial" else wrapper
+    async with serving(service) as stub:
+        assert [await stub.unary(b"a"), await stub.unary(b"b")] == [b"a", b"b"]
+    assert {thread is threading.current_thread() for thread in threads} == {is_on_loop}
+
+
+class Forwarding(Echo):
+    def __init__(self, stub):
+        self.stub = stub
+
+    def unary(self, request):
+        return self.stub.unary(request)
+
+    def count(self, request):
+        return self.stub.count(request)
+
+
+async def test_plain_handler_may_return_a_call_of_an_async_stub():
+    async with serving(Echo()) as backend, serving(Forwarding(backend)) as stub:
+        assert await stub.unary(b"a") == b"a"
+        assert [reply async for reply in stub.count(b"2")] == [b"0", b"1"]
+
+
+async def test_call_that_a_plain_handler_returns_inherits_the_deadline_or_is_rejected(anyio_backend_name, caplog):
+    class Timed(Echo):
+        async def unary(self, request):
+            return b"%d" % round(current_call().deadline.time_remaining(), -2)
+
+    async with serving(Timed()) as backend, serving(Forwarding(backend)) as stub:
+        if anyio_backend_name == "asyncio":
+            assert await stub.unary(b"", timeout=1_000) == b"1000"
+        else:  # trio's clock cannot be read in a thread
+            with pytest.raises(RpcError, match="UNKNOWN"):
+                await stub.unary(b"", timeout=1_000)
+            assert "make it 'async def'" in caplog.text

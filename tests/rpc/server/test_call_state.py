@@ -30,7 +30,7 @@ def test_every_field_of_a_call_is_declared():
         stores = [node for node in attributes(path) if isinstance(node.ctx, ast.Store)]
         return {node.attr for node in stores if ast.unparse(node.value) in owners}
 
-    assert assigned(OWNER, "self") == {"_call_state", "message_size"}
+    assert assigned(OWNER, "self") == {"_call_state", "message_size", "trailing_metadata"}
     assert assigned(OWNER, "state", "self._call_state") <= FIELDS
     assert assigned(OWNER.with_name("call_state.py"), "self") <= FIELDS
 
