@@ -18,8 +18,7 @@ because a plain function may return an awaitable. If the result is not awaitable
 from __future__ import annotations
 
 import logging
-from enum import Enum
-from functools import cache, partial
+from functools import partial
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, signature
 from types import AsyncGeneratorType, CoroutineType, FunctionType, GeneratorType, MethodType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -35,8 +34,6 @@ _log: Final = logging.getLogger("orbit_net.containment")
 
 _NOT_RUN: Final = frozenset({CoroutineType, GeneratorType, AsyncGeneratorType})
 """The results of a call that has run none of the function's body."""
-_STATUS_TYPES: Final = frozenset({"Status", "StatusCode", "HTTPStatus"})
-"""The status classes of grpclib, googleapis, grpcio and :mod:`http`. By name, because some are not installed."""
 
 
 class Method(NamedTuple):
@@ -116,64 +113,14 @@ def completed(name: str, result: Result) -> Result:
 
 
 def approves(name: str, result: object) -> bool:
-    """Return whether the plain function ``name`` has said yes. An error or a pending result is logged, as a no."""
+    """Return whether the plain function ``name`` has returned True. Any other true value is logged, as a no."""
     if result is True or result is False:
         return result
     if is_pending(result):
         _log.error("access denied: %s", not_run(name, result))
-        return False
-    if is_error(result) and is_record(result):
-        warn_of_unclear_result(name, "a named tuple with an identity and an error")
-    elif is_error(result) or starts_with_false(result):
-        _log.error("access denied: %s returned a %s; it must return False to deny", name, type(result).__name__)
-        return False
-    if result and isinstance(result, str):
-        warn_of_unclear_result(name, "a str")
-    return bool(result)
-
-
-def is_error(result: Any) -> bool:
-    """Return whether a guard's result is an exception, its class, a failing status, or a tuple with one of these."""
-    # Not isinstance(), which evaluates a lazy proxy and believes a mock.
-    return any(map(_is_error, result)) if issubclass(type(result), tuple) else _is_error(result)
-
-
-def is_record(result: Any) -> bool:
-    """Return whether a result is a named tuple that starts with an identity. Its other fields may be mere data."""
-    kind = type(result)
-    return issubclass(kind, tuple) and kind is not tuple and any(result[:1]) and not _is_error(result[0])
-
-
-def _is_error(value: Any) -> bool:
-    kind = type(value)
-    if issubclass(value if issubclass(kind, type) else kind, BaseException):
-        return True
-    return kind.__name__ in _STATUS_TYPES and _is_failing(value)
-
-
-def _is_failing(status: Any) -> bool:
-    package = type(status).__module__.partition(".")[0]
-    if package == "http":
-        return bool(status >= 400)
-    if isinstance(status, Enum):  # an application's own Status.ACTIVE is no gRPC status
-        return package in ("grpc", "grpclib", "orbit_net") and status.name != "OK"
-    code = getattr(status, "code", 0)
-    if hasattr(status, "SerializeToString"):  # google.rpc.Status
-        return hasattr(status, "details") and bool(code)
-    return isinstance(code, Enum) and _is_failing(code)
-
-
-def starts_with_false(result: Any) -> bool:
-    """Return whether a result has the form ``(False, reason)`` or ``(None, reason)``, which is a true value."""
-    if type(result) in (tuple, list) and len(result) == 2 and type(result[1]) is str:
-        return result[0] is False or result[0] is None
-    return issubclass(type(result), tuple) and len(result) > 0 and result[0] is False
-
-
-@cache
-def warn_of_unclear_result(name: str, kind: str) -> None:
-    """Log, once, that a guard has admitted a caller with a true value that may have been meant as a denial."""
-    _log.warning("%s returned %s, which admits the caller; to deny, return False", name, kind)
+    elif result:
+        _log.error("access denied: %s returned a %s; it must return True or False", name, type(result).__name__)
+    return False
 
 
 def is_pending(result: object) -> bool:

@@ -34,7 +34,7 @@ from orbit_net.raft import (
     RaftEventHandler,
     RaftService,
 )
-from orbit_net.security import ClusterSecurity
+from orbit_net.security import ClusterSecurity, MemberGate
 from orbit_net.server import Server
 from orbit_net.transactions import (
     DurableParticipants,
@@ -267,3 +267,21 @@ def test_single_string_is_a_list_of_one():
 def test_list_of_strings_is_kept():
     assert NodeCapabilities(["A", "Account"]).addressable_types == ("A", "Account")
     assert "2 methods exempt" in repr(BearerAuthentication(coroutine, exempt={"/shop.Shop/Get", "/shop.Shop/Put"}))
+
+
+@pytest.mark.parametrize(
+    ("result", "is_member", "is_logged"),
+    [
+        (True, True, False),
+        (False, False, False),
+        (None, False, False),
+        ("hush", False, True),
+        (1, False, True),
+        ((True, "hush"), False, True),
+    ],
+)
+def test_allow_admits_only_on_true_and_logs_other_true_values(result, is_member, is_logged, caplog):
+    gate = MemberGate(NodeId("a"), None, ClusterSecurity(allow=lambda _: result))
+    assert gate.includes(NodeId("b")) is is_member
+    assert ("must return True or False" in caplog.text) is is_logged
+    assert "hush" not in caplog.text

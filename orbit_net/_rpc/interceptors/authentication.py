@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import logging
 import re
+from enum import Enum
 from inspect import isawaitable, iscoroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.contracts import (
-    discard,
-    is_error,
-    is_pending,
-    is_record,
-    starts_with_false,
-    warn_of_unclear_result,
-)
+from orbit_net._base.contracts import discard, is_pending
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
 from orbit_net._rpc.call_variables import caller_identity
@@ -25,7 +19,7 @@ from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from orbit_net._rpc.http2.metadata import Metadata
     from orbit_net._rpc.server.call import ServerStream
@@ -33,6 +27,8 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.interceptor")
 _METHOD_PATH: Final = re.compile(r"/[^*]+/[^/*]+")
+_STATUS_TYPES: Final = frozenset({"Status", "StatusCode", "HTTPStatus"})
+"""The status classes of grpclib, googleapis, grpcio and :mod:`http`. By name, because some are not installed."""
 
 
 def current_identity() -> Any:
@@ -58,7 +54,8 @@ class BearerAuthentication:
     (``/package.Service/Method``) that need no token. An unauthenticated client can still discover which methods exist,
     unless :class:`~orbit_net.server.ServerSettings` hides them.
 
-    An exception or a failing status that ``verify`` returns, also in a plain tuple, rejects the token.
+    These results reject the token too, and log an error: an exception or a failing status, also in a tuple; a plain
+    tuple that starts with False; and a pair of False or None and a text. A text alone is an identity.
 
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
@@ -101,8 +98,8 @@ class BearerAuthentication:
             if is_pending(identity) and not await _awaits_to_itself(identity):
                 discard(identity)
                 return _misused(method, f"verify returned a {type(identity).__name__}; an 'await' is missing in it")
-            if type(identity) is not str:
-                return _unless_denial(identity, method)
+            if type(identity) is not str and _is_denial(identity):
+                return _misused(method, f"verify returned a {type(identity).__name__}; to reject a token, return None")
         except GRPCError:
             raise
         except Exception as error:  # noqa: BLE001 - any failure denies access
@@ -115,15 +112,40 @@ class BearerAuthentication:
         return f"<BearerAuthentication, {len(self._exempt)} methods exempt>"
 
 
-def _unless_denial(identity: Any, method: str) -> Any:
-    """Return the result of ``verify``, or None if it is an error."""
-    if is_error(identity):
-        if not is_record(identity):
-            return _misused(method, f"verify returned a {type(identity).__name__}; to reject a token, return None")
-        warn_of_unclear_result("verify", "a named tuple with an identity and an error")
-    if type(identity) in (tuple, list) and starts_with_false(identity):  # it may also be (is_admin, name)
-        warn_of_unclear_result("verify", f"a {type(identity).__name__} that starts with {identity[0]}")
-    return identity
+def _is_denial(result: Any) -> bool:
+    """Return whether a result of ``verify`` is an error, a tuple with one, or has the form ``(False, reason)``."""
+    if type(result) in (tuple, list) and _starts_with_no(result):
+        return True
+    # Not isinstance(), which evaluates a lazy proxy.
+    if issubclass(type(result), tuple):
+        return any(map(_is_error, result))
+    return _is_error(result)
+
+
+def _starts_with_no(result: Sequence[object]) -> bool:
+    if len(result) == 2 and type(result[1]) is str:
+        return result[0] is False or result[0] is None
+    return type(result) is tuple and len(result) > 0 and result[0] is False
+
+
+def _is_error(value: Any) -> bool:
+    """Return whether a value is an exception, its class, or a failing status."""
+    kind = type(value)
+    if issubclass(value if issubclass(kind, type) else kind, BaseException):
+        return True
+    return kind.__name__ in _STATUS_TYPES and _is_failing(value)
+
+
+def _is_failing(status: Any) -> bool:
+    package = type(status).__module__.partition(".")[0]
+    if package == "http":
+        return bool(status >= 400)
+    if isinstance(status, Enum):  # an application's own Status.ACTIVE is no gRPC status
+        return package in ("grpc", "grpclib", "orbit_net") and status.name != "OK"
+    code = getattr(status, "code", 0)
+    if hasattr(status, "SerializeToString"):  # google.rpc.Status
+        return hasattr(status, "details") and bool(code)
+    return isinstance(code, Enum) and _is_failing(code)
 
 
 def _misused(method: str, fault: str) -> Any:

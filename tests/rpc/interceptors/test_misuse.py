@@ -1,5 +1,8 @@
 """A mistake in a handler, an interceptor or a hook is reported with its remedy, and lets no caller in."""
 
+from http import HTTPStatus
+from typing import NamedTuple
+
 import pytest
 
 from orbit_net.client import ConnectionPool, TransportConfig
@@ -71,6 +74,34 @@ async def test_verify_of_the_wrong_kind_denies_access(verify, logged, caplog):
 async def test_verify_may_return_an_awaitable_and_an_identity_may_be_one():
     assert await status_of(BearerAuthentication(lambda _: identify(""))) is Status.OK
     assert await status_of(BearerAuthentication(returning(Model))) is Status.OK
+
+
+class Login(NamedTuple):
+    user: object
+    detail: object
+
+
+@pytest.mark.parametrize(
+    "result",
+    [
+        (False, "hush"),
+        (None, "hush"),
+        [False, "hush"],
+        (False, "hush", 401),
+        Login("hush", HTTPStatus.FORBIDDEN),
+        Login("ann", ValueError("hush")),
+    ],
+)
+async def test_verify_that_says_no_with_a_reason_denies_and_logs_only_the_type(result, caplog):
+    assert await status_of(BearerAuthentication(returning(lambda: result))) is Status.UNAUTHENTICATED
+    assert f"verify returned a {type(result).__name__}; to reject a token, return None" in caplog.text
+    assert "hush" not in caplog.text
+
+
+@pytest.mark.parametrize("result", ["ann", object(), {"admin": False}, (True, "ann"), Login(False, "ann"), (None, 7)])
+async def test_verify_admits_any_other_identity_without_a_log_record(result, caplog):
+    assert await status_of(BearerAuthentication(returning(lambda: result))) is Status.OK
+    assert caplog.messages == []
 
 
 async def test_handler_that_raises_an_rpc_error_is_pointed_to_abort(caplog):
