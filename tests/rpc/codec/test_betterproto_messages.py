@@ -18,7 +18,7 @@ from orbit_net import message as pb
 from orbit_net._rpc.codec.json import plugin_names
 from orbit_net._rpc.codec.steps import drain
 from orbit_net.codec import Codec, JsonCodec
-from orbit_net.errors import DecodeError, EncodeError
+from orbit_net.errors import DecodeError, EncodeError, OrbitError
 from orbit_net.proto.google.protobuf import Any
 
 
@@ -152,3 +152,23 @@ def test_generated_class_ignores_another_spelling_silently(caplog):
 def test_names_are_converted_as_by_betterproto2s_plugin():
     names = {"userIDs": "user_i_ds", "sha256ID": "sha_256_id", "sha256": "sha256", "From": "from_", "a_ID": "a_ID"}
     assert {name: plugin_names.python_name(name) for name in names} == names
+
+
+class Size(betterproto2.Enum):
+    SMALL = 0
+
+
+Size._orbit_net_closed = True
+
+
+@dataclass(eq=False, repr=False)
+class Shirt(betterproto2.Message):
+    size: "Size | None" = betterproto2.field(1, "enum", optional=True)
+
+
+@pytest.mark.parametrize(("codec", "data"), [(Codec(), b"\x08\x07"), (JsonCodec(), b'{"size": 7}')])
+def test_closed_enum_of_the_first_generator_is_rejected_with_the_remedy(codec, data):
+    with pytest.raises(OrbitError, match=r"Size is from orbit_net 0\.1: regenerate"):
+        codec.decode(data, Shirt)
+    with pytest.raises(OrbitError, match=r"Size is from orbit_net 0\.1: regenerate"):
+        codec.encode(Shirt(size=Size.SMALL), Shirt)
