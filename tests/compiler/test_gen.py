@@ -70,10 +70,10 @@ def test_gen_with_an_invalid_module_name_exits_1_and_writes_nothing(
     assert not (tmp_path / "out").exists()
 
 
-def test_proto_comments_that_are_not_utf_8_are_read_as_latin_1(tmp_path: Path) -> None:
+def test_proto_comments_that_are_not_utf_8_get_replacement_characters(tmp_path: Path) -> None:
     text = 'syntax = "proto3"; package a;\n// café\nmessage M {}\n// é\nservice S {}'
     (tmp_path / "a.proto").write_text(text, encoding="latin-1")
-    assert '"""é"""' in compile_protos([str(tmp_path)])["a/services.py"]
+    assert '"""\ufffd"""' in compile_protos([str(tmp_path)])["a/services.py"]
 
 
 def test_common_google_api_imports_resolve_without_a_proto_path(tmp_path: Path) -> None:

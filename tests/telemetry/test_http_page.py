@@ -48,8 +48,9 @@ async def test_metrics_page_answers_get_and_head_with_the_same_headers():
 @pytest.mark.parametrize(
     ("request_", "status"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", "404 Not Found"),
-        (b"POST /metrics HTTP/1.1\r\n\r\n", "405 Method Not Allowed"),
+        (b"GET / HTTP/1.0\r\n\r\n", "404 Not Found"),
+        (b"POST /metrics HTTP/1.0\r\n\r\n", "405 Method Not Allowed"),
+        (b"GET /metrics HTTP/1.1\r\n\r\n", "400 Bad Request"),  # without Host
         (b"GET /metrics\r\n\r\n", "400 Bad Request"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "400 Bad Request"),
         (b"\r\n\r\n", "400 Bad Request"),
@@ -61,7 +62,7 @@ async def test_metrics_page_answers_invalid_requests_with_4xx_and_keeps_serving(
         (address,) = served.addresses
         head, _ = await ask(address, request_)
         assert head[0] == f"HTTP/1.1 {status}"
-        assert (await ask(address, b"GET /metrics HTTP/1.1\r\n\r\n"))[1] == b"one\ntwo\n"
+        assert (await ask(address, b"GET /metrics HTTP/1.0\r\n\r\n"))[1] == b"one\ntwo\n"
 
 
 async def test_metrics_page_returns_500_and_logs_when_rendering_fails(caplog):
@@ -74,10 +75,10 @@ async def test_metrics_page_returns_500_and_logs_when_rendering_fails(caplog):
 
     async with page(parts) as served:
         (address,) = served.addresses
-        head, body = await ask(address, b"GET /metrics HTTP/1.1\r\n\r\n")
+        head, body = await ask(address, b"GET /metrics HTTP/1.0\r\n\r\n")
         assert (head[0], body) == ("HTTP/1.1 500 Internal Server Error", b"see the log\n")
         fails.append(False)
-        assert (await ask(address, b"GET /metrics HTTP/1.1\r\n\r\n"))[1] == b"one\n"
+        assert (await ask(address, b"GET /metrics HTTP/1.0\r\n\r\n"))[1] == b"one\n"
     (record,) = caplog.records
     assert "no numbers today" in str(record.exc_info[1])
 
@@ -88,7 +89,7 @@ async def test_idle_client_blocks_neither_scrapes_nor_closing_the_metrics_page()
             (address,) = served.addresses
             host, port = address.rsplit(":", 1)
             silent = await anyio.connect_tcp(host, int(port))
-            assert (await ask(address, b"GET /metrics HTTP/1.1\r\n\r\n"))[1] == b"one\ntwo\n"
+            assert (await ask(address, b"GET /metrics HTTP/1.0\r\n\r\n"))[1] == b"one\ntwo\n"
         with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
             await silent.receive()
         await silent.aclose()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from orbit_net._base.extras import install_command
 from orbit_net._base.termination import exit_on_sigterm
 from orbit_net._tools.cli.application import COMMANDS, command_first
-from orbit_net._tools.cli.encoding import tolerate_any_output
+from orbit_net._tools.cli.encoding import use_utf8_output
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -27,7 +27,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         exit_on_sigterm()
         _leave_out_directory()
         arguments = sys.argv[1:]
-    tolerate_any_output()
+    use_utf8_output()
     arguments = command_first(arguments)
     command = COMMANDS.get(arguments[0]) if arguments else None
     if command is None or not command.is_plain:

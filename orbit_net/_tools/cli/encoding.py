@@ -1,4 +1,4 @@
-"""Lets the command line print to non-UTF-8 terminals and pipes, and read Unicode input in any locale."""
+"""Makes the command line print and read UTF-8 in any locale."""
 
 from __future__ import annotations
 
@@ -7,41 +7,23 @@ import io
 import os
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from orbit_net._base.log.escape import printable
-from orbit_net._base.system import WINDOWS
-from orbit_net._base.text_files import encoding_of
 from orbit_net._tools.cli.failure import CommandError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-_HANDLER: Final = "orbit_net.ascii"
-_STAND_INS: Final = dict(zip("–µ·▼▲↓↑█▉▊▋▌▍▎▏", "-u|v^v^#####|||", strict=True)) | {"…": "...", "≤": "<="}
-"""ASCII for the symbols that the commands themselves print."""
 
-
-def tolerate_any_output() -> None:
-    """Make standard output and standard error write a stand-in or an escape for what their encoding lacks."""
-    codecs.register_error(_HANDLER, _replace)
+def use_utf8_output() -> None:
+    """Make standard output and standard error write UTF-8, with an escape for a lone surrogate."""
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # under pythonw; the output is dropped, as print() does
             setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - open until the process exits
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors=_HANDLER)
-
-
-def _replace(error: UnicodeError) -> tuple[str, int]:
-    if not isinstance(error, UnicodeEncodeError):
-        raise error
-    return "".join(_STAND_INS.get(one) or _escape(ord(one)) for one in error.object[error.start : error.end]), error.end
-
-
-def _escape(code: int) -> str:
-    """Return the escape of a code point that TOML and .proto files share."""
-    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
 def is_unicode_output() -> bool:
@@ -58,25 +40,18 @@ def argument_text(argument: str) -> str:
 
 
 def input_lines() -> Iterator[str]:
-    """Yield the lines of standard input. Raises :class:`CommandError` for invalid text.
-
-    A byte order mark selects the encoding. Without one it is the locale's, or UTF-8 on Windows and in an ASCII locale.
-    """
+    """Yield the lines of standard input. Raises :class:`CommandError` if it is not UTF-8."""
     stream = sys.stdin
-    if isinstance(stream, io.TextIOWrapper) and isinstance(stream.buffer, io.BufferedReader):
+    if isinstance(stream, io.TextIOWrapper):
         with suppress(io.UnsupportedOperation):  # an embedding program has already read from it
-            stream.reconfigure(errors="strict")
-            start = stream.buffer.peek(3)
-            has_bom = start.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-            if has_bom or WINDOWS or stream.encoding == "ascii":
-                stream.reconfigure(encoding=encoding_of(start))
+            stream.reconfigure(encoding="utf-8-sig", errors="strict")
     try:
         yield from iter(stream.readline, "")
     except UnicodeDecodeError as error:
-        raise CommandError(f"standard input is not valid {error.encoding.upper()}: {error.reason}", 2) from None
+        raise CommandError(f"standard input is not UTF-8 ({error.reason}): save it as UTF-8", 2) from None
 
 
 def readable(dump: Callable[[bool], str]) -> str:
-    """Return what ``dump(ensure_ascii)`` gives: in ASCII if it has control characters or the output is not UTF-8."""
+    """Return what ``dump(ensure_ascii)`` gives: in ASCII if it has control characters."""
     text = dump(False)
-    return text if is_unicode_output() and printable(text, "\n") == text else dump(True)
+    return text if printable(text, "\n") == text else dump(True)

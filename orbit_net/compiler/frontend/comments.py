@@ -61,8 +61,5 @@ def _text(piece: re.Match[str]) -> str:
 
 
 def decode_comment(data: bytes) -> str:
-    """Return the text of a comment in UTF-8 or Latin-1."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data.decode("latin-1")
+    """Return the text of a comment, with U+FFFD for bytes that are not UTF-8."""
+    return data.decode(errors="replace")

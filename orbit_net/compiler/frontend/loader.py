@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -180,7 +179,7 @@ class Loader:
 
 
 def _text(path: Traversable) -> str:
-    """Return the text of a file in UTF-8 or UTF-16. Bytes that are not UTF-8 are kept, as surrogates."""
+    """Return the text of a file in UTF-8. Bytes that are not UTF-8 are kept, as surrogates."""
     with path.open("rb") as file:
         # In pieces: read() allocates all that it is asked for, which Windows does not do lazily.
         data = bytearray()
@@ -188,12 +187,9 @@ def _text(path: Traversable) -> str:
             data += piece
     if len(data) > _MAX_SIZE:
         raise OSError(f"the file is larger than {_MAX_SIZE // 1_048_576} MiB")
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        text = data.decode("utf-32" if data.startswith(codecs.BOM_UTF32_LE) else "utf-16")
-    elif b"\0" in data[:2]:
-        text = data.decode("utf-16-le" if data[0] else "utf-16-be")
-    else:
-        text = data.decode("utf-8-sig", "surrogateescape")
+    if b"\0" in data:
+        raise UnicodeError("it has NUL bytes, as a file in UTF-16 does; save it as UTF-8")
+    text = data.decode("utf-8-sig", "surrogateescape")
     # A lone CR ends lines only in a file that has no LF; elsewhere it is white space, as for protoc.
     return text.replace("\r\n", "\n") if "\n" in text else text.replace("\r", "\n")
 

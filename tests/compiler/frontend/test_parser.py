@@ -72,9 +72,14 @@ def test_edition_features_and_option_imports_reach_the_descriptor(read):
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "latin-1", "utf-16", "utf-16-le", "utf-16-be"])
-def test_proto_parser_result_is_independent_of_text_encoding_and_line_endings(read, encoding, newline):
-    assert read(COMMENTED.replace("\n", newline).encode(encoding)) == read(COMMENTED)
+def test_proto_parser_result_is_independent_of_a_bom_and_line_endings(read, newline):
+    assert read(COMMENTED.replace("\n", newline).encode("utf-8-sig")) == read(COMMENTED)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_proto_in_utf16_is_rejected_with_its_name_and_the_remedy(read, encoding):
+    with pytest.raises(CompileError, match=r"test\.proto: .*UTF-16.*save it as UTF-8"):
+        read(COMMENTED.encode(encoding))
 
 
 def test_all_syntax_errors_are_reported_in_one_run(read):

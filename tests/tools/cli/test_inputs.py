@@ -4,14 +4,11 @@ import io
 import json
 import re
 import sys
-from pathlib import Path
 
 import pytest
 from anyio.from_thread import start_blocking_portal
 from grpclib.const import Cardinality, Handler
 
-import orbit_net.cli
-from orbit_net._tools.cli.encoding import tolerate_any_output
 from orbit_net._tools.cli.schema.requests import open_input
 from orbit_net.cli import main
 from orbit_net.compiler.frontend.wire import delimited
@@ -97,10 +94,10 @@ def test_the_lines_of_a_status_message_are_indented(options, capsys):
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
-def test_a_reply_has_json_escapes_where_the_output_is_not_utf8(encoding, options, monkeypatch):
+def test_a_reply_is_printed_in_utf8_in_any_locale(encoding, options, monkeypatch):
     output = redirect(monkeypatch, encoding)
     assert main(["call", *options, "e.E/Echo", "--json", "-d", '{"name": "Zoë 文 😀 …"}']) == 0
-    assert json.loads(output.getvalue().decode("ascii")) == {"name": "Zoë 文 😀 …"}
+    assert "Zoë 文 😀 …" in output.getvalue().decode()
 
 
 @pytest.mark.slow
@@ -108,30 +105,32 @@ def test_a_reply_has_json_escapes_where_the_output_is_not_utf8(encoding, options
 def test_bench_command_prints_its_histogram_with_any_stdout_encoding(encoding, options, monkeypatch):
     output = redirect(monkeypatch, encoding)
     assert main(["bench", *options, "e.E/Echo", "-n", "20"]) == 0
-    assert re.search(rb"<= .*#", output.getvalue())
+    assert re.search("≤ .*█", output.getvalue().decode())
 
 
-def test_every_unicode_symbol_in_cli_output_has_an_ascii_fallback(monkeypatch):
-    output = redirect(monkeypatch, "ascii")
-    tolerate_any_output()
-    sources = "".join(
-        path.read_text("utf-8") for path in (Path(orbit_net.cli.__file__).parent / "_tools" / "cli").rglob("*.py")
-    )
-    print(*re.findall(r"[^\0-\x7f]", sources), "文")
-    assert re.findall(rb"\\\w+", output.getvalue()) == [rb"\u6587"]
+def test_a_command_runs_without_standard_output(options, monkeypatch):
+    monkeypatch.setattr(sys, "stdout", None)  # as under pythonw
+    assert main(["call", *options, "e.E/Echo", "-d", '{"name": "Zoë"}']) == 0
+    sys.stdout.close()
 
 
-@pytest.mark.parametrize("encoding", ["latin-1", "utf-16"])
-def test_describe_reads_a_proto_file_in_another_encoding(encoding, tmp_path, capsys):
+@pytest.mark.parametrize(("encoding", "comment"), [("utf-8-sig", "Größe"), ("latin-1", "Gr\ufffd\ufffde")])
+def test_describe_reads_a_proto_file_with_a_bom_or_invalid_comments(encoding, comment, tmp_path, capsys):
     (tmp_path / "e.proto").write_text(PROTO, encoding)
     assert main(["describe", f"-I{tmp_path}", "--proto=e.proto", "e.M"]) == 0
-    assert "// Größe" in capsys.readouterr().out
+    assert f"// {comment}" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_request_file_in_utf16_is_rejected_with_its_name_and_the_remedy(encoding, options, tmp_path, capsys):
+    (tmp_path / "request.json").write_text('\ufeff{"name": "Zoë"}', encoding)
+    assert main(["call", *options, "e.E/Echo", "-d", f"@{tmp_path / 'request.json'}"]) == 1
+    assert re.search(r"request\.json is not UTF-8 .*save it as UTF-8", capsys.readouterr().err)
 
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("size", [1, 3, 100])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-async def test_input_with_a_bom_is_decoded_in_chunks_of_any_size(tmp_path, monkeypatch, encoding, size):
+async def test_input_with_a_bom_is_decoded_in_chunks_of_any_size(tmp_path, monkeypatch, size):
     monkeypatch.setattr("orbit_net._tools.cli.schema.requests._PIECE", size)
-    (tmp_path / "input").write_text('\ufeff["é😀"]', encoding=encoding)
+    (tmp_path / "input").write_text('["é😀"]', encoding="utf-8-sig")
     assert "".join([text async for text in open_input(f"@{tmp_path / 'input'}")]) == '["é😀"]'

@@ -48,13 +48,13 @@ from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.permissions import warn_of_readers
 from orbit_net._base.public import set_module
-from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import instance
 from orbit_net._rpc.transport.security.memory_file import memory_file
 from orbit_net._rpc.transport.security.roots import Roots, openssl_paths, shared_contexts, version_of
 from orbit_net._rpc.transport.security.tls import UNSTATED_NONE, TlsConfig, TlsMaterial, file_of, host_of
 from orbit_net._rpc.transport.security.tls_stream import TlsStream
 from orbit_net._rpc.transport.security.x509 import (
+    ENCODING_HINT,
     alternative_names,
     contains_der,
     contains_unread_crl,
@@ -145,22 +145,22 @@ def _load_pair(context: ssl.SSLContext, config: TlsConfig, seen: Seen | None) ->
     key = certificate if config.private_key in (None, "") else config.private_key
     assert key is not None
     chain, secret = _read(certificate, "certificate", seen), _read(key, "private key", seen)
-    if b"-----BEGIN CERTIFICATE-----" not in _narrow(chain):
-        raise ConfigurationError(f"the certificate {_name(certificate)} holds no PEM certificate")
-    if b"PRIVATE KEY-----" not in _narrow(secret):
-        raise ConfigurationError(f"the private key {_name(key)} holds no PEM key")
+    if b"-----BEGIN CERTIFICATE-----" not in chain:
+        raise ConfigurationError(f"the certificate {_name(certificate)} holds no PEM certificate; {ENCODING_HINT}")
+    if b"PRIVATE KEY-----" not in secret:
+        raise ConfigurationError(f"the private key {_name(key)} holds no PEM key; {ENCODING_HINT}")
 
     try:
         with _path(certificate, chain) as chain_path, _path(key, secret) as key_path:
             context.load_cert_chain(chain_path, key_path, partial(_password, config.password, key))
     except ssl.SSLError as error:
-        hint = "" if error.reason == "KEY_VALUES_MISMATCH" else layout_hint(_narrow(chain), _narrow(secret))
+        hint = "" if error.reason == "KEY_VALUES_MISMATCH" else layout_hint(chain, secret)
         raise ConfigurationError(_describe_pair(error, certificate, key, config.password) + hint) from error
     except (OSError, ValueError) as error:
         if getattr(error, "errno", None) == errno.ESPIPE:  # with a pipe, ssl reports this in place of the cause
             causes = "one of them is invalid" + ("" if config.password is None else ", or the password is wrong")
             text = f"the private key {_name(key)} does not belong to the certificate {_name(certificate)}, or {causes}"
-            raise ConfigurationError(text + layout_hint(_narrow(chain), _narrow(secret))) from None
+            raise ConfigurationError(text + layout_hint(chain, secret)) from None
         raise ConfigurationError(f"the certificate {_name(certificate)} is unusable: {error}") from error
 
 
@@ -187,7 +187,7 @@ def _describe_pair(error: ssl.SSLError, certificate: Pem, key: Pem, password: st
 
 def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
     if config.ca is not None:
-        pem = _narrow(_read(config.ca, "ca", seen))
+        pem = _read(config.ca, "ca", seen)
         roots = Roots(pem, _name(config.ca))
         if contains_der(pem):
             _log.warning("the ca %s holds a CRL or certificate in DER, which is ignored: convert it to PEM", roots.name)
@@ -201,7 +201,7 @@ def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
             _log.warning("ignoring %s and trusting the system's roots: %s", _ROOTS, error)
         else:
             # It replaces the system's roots, but not those that OpenSSL's own variables name.
-            return Roots(_narrow(content), f"{_name(file)} of {_ROOTS}", openssl_paths())
+            return Roots(content, f"{_name(file)} of {_ROOTS}", openssl_paths())
     return Roots(None, "of the system", openssl_paths())
 
 
@@ -212,13 +212,7 @@ def _name(source: Pem) -> str:
 
 def _path(source: Pem, content: bytes) -> AbstractContextManager[File]:
     file = file_of(source)
-    # OpenSSL cannot read a file in UTF-16.
-    return memory_file(_narrow(content)) if file is None or encoding_of(content) == "utf-16" else nullcontext(file)
-
-
-def _narrow(content: bytes) -> bytes:
-    """Convert PEM in UTF-16 to UTF-8."""
-    return content.decode("utf-16", "replace").encode() if encoding_of(content) == "utf-16" else content
+    return memory_file(content) if file is None else nullcontext(file)
 
 
 def _read(source: Pem, what: str, seen: Seen | None) -> bytes:
@@ -240,7 +234,7 @@ def own_names(config: TlsConfig) -> list[tuple[str, str]] | None:
     if config.certificate is None:
         return None
     try:
-        return alternative_names(_narrow(_read(config.certificate, "certificate", None)))
+        return alternative_names(_read(config.certificate, "certificate", None))
     except (ConfigurationError, ValueError):  # loading it reports that
         return None
 
@@ -440,7 +434,7 @@ class Credentials:
         is_valid = self._valid_until is not None and datetime.now(UTC) <= self._valid_until
         replaces_usable = is_valid and not self._has_wrong_purpose
         for certificate in filter(None, self._certificates()):
-            if not lacks_purpose(_narrow(_read(certificate, "certificate", None)), server=self._server):
+            if not lacks_purpose(_read(certificate, "certificate", None), server=self._server):
                 continue
             fault = f"lacks the extended key usage {'serverAuth' if self._server else 'clientAuth for mutual TLS'}"
             if self._server and replaces_usable:
@@ -457,7 +451,7 @@ class Credentials:
         for certificate in self._certificates():
             if certificate is None:
                 continue
-            chain = _narrow(_read(certificate, "certificate", None))
+            chain = _read(certificate, "certificate", None)
             try:
                 start, end = validity_of(chain)
             except ValueError:  # OpenSSL has accepted it

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.lru import BoundedDict
-from orbit_net._rpc.transport.security.x509 import CertificateId, id_of, layout_hint, revoked_in
+from orbit_net._rpc.transport.security.x509 import ENCODING_HINT, CertificateId, id_of, layout_hint, revoked_in
 from orbit_net.errors import ConfigurationError
 
 _BUNDLE: Final = 16_384
@@ -64,7 +64,7 @@ class Roots:
 
     def __post_init__(self) -> None:
         if self.pem is not None and b"-----BEGIN CERTIFICATE-----" not in self.pem:
-            raise ConfigurationError(f"the ca {self.name} holds no PEM certificate")
+            raise ConfigurationError(f"the ca {self.name} holds no PEM certificate; {ENCODING_HINT}")
 
     @property
     def is_bundle(self) -> bool:

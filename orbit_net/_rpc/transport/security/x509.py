@@ -35,6 +35,9 @@ _KINDS_OF_NAME: Final = {0x82: "DNS", 0x86: "URI"}
 _CRL_START: Final = b"-----BEGIN X509 CRL-----"
 _DER_START: Final = re.compile(rb"\x30[\x81-\x84].{1,48}\x30.\x06", re.DOTALL)
 """A long SEQUENCE, and soon after it the object identifier of a signature algorithm."""
+ENCODING_HINT: Final = "if it is in UTF-16, save it as UTF-8"
+"""The end of the error for a file without PEM. PowerShell 5 redirects output in UTF-16."""
+
 _DAMAGED_LAYOUTS: Final = (
     (rb"-----(\\r)?\\n", "the PEM has the two characters \\n in place of line breaks: replace them"),
     (rb"-----BEGIN [A-Z0-9 ]+-----[ \t]*[A-Za-z0-9+/]", "the PEM is on one line: restore its line breaks"),

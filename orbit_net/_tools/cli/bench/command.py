@@ -21,7 +21,6 @@ from orbit_net._tools.cli.bench.page import page
 from orbit_net._tools.cli.bench.report import BenchmarkReport
 from orbit_net._tools.cli.bench.summary import bar, summary_lines
 from orbit_net._tools.cli.connection import ConnectionOptions, WireCodec, connect, open_channel
-from orbit_net._tools.cli.encoding import is_unicode_output
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.figures import count, latency, rate
 from orbit_net._tools.cli.option import option
@@ -172,8 +171,7 @@ def _print(report: BenchmarkReport, form: ReportFormat) -> None:
         for line in summary_lines(report):
             console.print(line, soft_wrap=True)
     else:
-        text = _text(report, form)  # only a page has characters beyond ASCII, and it declares UTF-8
-        print(text if is_unicode_output() else text.encode("ascii", "xmlcharrefreplace").decode())
+        print(_text(report, form))
 
 
 def _text(report: BenchmarkReport, form: ReportFormat) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from codecs import IncrementalDecoder, getincrementaldecoder
+from codecs import getincrementaldecoder
 from threading import Semaphore, Thread
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -11,7 +11,6 @@ import anyio
 
 from orbit_net._base.aio.backend import loop_caller
 from orbit_net._base.system import WINDOWS
-from orbit_net._base.text_files import encoding_of
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.failure import CommandError
 
@@ -78,8 +77,7 @@ class InputText:
     def __init__(self, file: int, name: str) -> None:
         self._file = file
         self._name = name
-        self._decoder: IncrementalDecoder | None = None
-        self._start = b""
+        self._decoder = getincrementaldecoder("utf-8-sig")()
         self._wanted = Semaphore(0)
         self._arrived = anyio.Event()
         self._piece: bytes | OSError = b""
@@ -103,17 +101,9 @@ class InputText:
             raise CommandError(f"{self._name} cannot be read: {self._piece.strerror}") from self._piece
         self._has_ended = not self._piece
         try:
-            return self._decode(self._piece)
+            return self._decoder.decode(self._piece, self._has_ended)
         except UnicodeDecodeError as error:
-            raise CommandError(f"{self._name} is not UTF-8 or UTF-16: {error.reason}") from error
-
-    def _decode(self, piece: bytes) -> str:
-        if self._decoder is None:
-            piece = self._start = self._start + piece
-            if len(piece) == 1 and not piece.isascii() and not self._has_ended:  # may be half a byte order mark
-                return ""
-            self._decoder = getincrementaldecoder(encoding_of(piece))()
-        return self._decoder.decode(piece, self._has_ended)
+            raise CommandError(f"{self._name} is not UTF-8 ({error.reason}): save it as UTF-8") from error
 
     def _read(self, call: Callable[..., Any]) -> None:
         piece: bytes | OSError = b"some"

@@ -373,12 +373,21 @@ async def test_default_roots_are_read_from_the_grpc_environment_variable(site, t
     assert "ignoring GRPC_DEFAULT_SSL_ROOTS_FILE_PATH" in caplog.text
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_pem_with_a_bom_and_crlf_is_loaded(site, tmp_path, encoding):
+@pytest.mark.parametrize("option", ["certificate", "private_key", "ca"])
+def test_pem_in_utf16_is_rejected_with_its_name_and_the_remedy(site, tmp_path, option):
+    pem = site.server.chain + site.server.key_pem()
+    path = tmp_path / "wide.pem"
+    path.touch(0o600)
+    path.write_text(pem.decode(), encoding="utf-16")
+    with pytest.raises(ConfigurationError, match=r"wide\.pem' holds no PEM .*save it as UTF-8"):
+        Credentials(TlsConfig(**{"certificate": pem, option: path}), server=False)
+
+
+def test_pem_with_a_bom_and_crlf_is_loaded(site, tmp_path):
     path = tmp_path / "pair.pem"
     text = "\ufeff" + (site.server.chain + site.server.key_pem()).decode()
     path.touch(0o600)
-    path.write_text(text, encoding=encoding, newline="\r\n")
+    path.write_text(text, encoding="utf-8", newline="\r\n")
     for pem in (path, path.read_bytes()):
         context = Credentials(TlsConfig(certificate=pem, ca=pem), server=False)._context
         assert context.cert_store_stats()["x509"] == text.count("BEGIN CERTIFICATE")
