@@ -85,7 +85,7 @@ def test_parsed_block_is_not_shared_if_a_header_differs_that_its_parser_reads(pa
     for name in read:
         block = HeaderBlock([(name, b"1")], 0)
         block.parsed = "of the old value"
-        changed = block.with_options([(0, (name, b"2"))])
+        changed = block.having([(0, (name, b"2"))])
         assert changed is None or changed.parsed is None, name
 
 

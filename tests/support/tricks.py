@@ -93,7 +93,6 @@ PLACEHOLDERS = {
 
 OWN_CLASSES = {
     "_base/deprecation.py",
-    "_base/moved.py",
     "_base/public.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",

@@ -408,16 +408,12 @@ async def test_connection_is_closed_if_authentication_fails_or_hangs(error):
         await until(lambda: not (server.connections or connections_of(channel)))
 
 
-async def test_settings_with_a_constructor_of_their_own_can_authenticate():
-    class Preset(ChannelSettings):
-        def __init__(self, hook):
-            super().__init__(authenticate=hook)
-
+async def test_authentication_leaves_the_settings_of_the_channel_unchanged():
     async def authenticate(connection):
         authenticated.append(connection)
 
     authenticated = []
-    async with in_memory(channel_settings=Preset(authenticate)) as (_, channel, stub):
+    async with in_memory(channel_settings=ChannelSettings(authenticate=authenticate)) as (_, channel, stub):
         await stub.unary(b"x")
         assert (len(authenticated), channel.settings.authority) == (1, None)
 
