@@ -231,7 +231,7 @@ def test_betterproto2_streaming_stub_methods_take_the_route_first():
 def test_pure_protobuf_passes_the_self_check_of_the_compiled_codec(monkeypatch):
     """_rpc/codec/pb2_*.py: build and read messages through their private attributes."""
     monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
-    assert output_of("from orbit_net._rpc.codec import pb2_check; print(pb2_check.matches_protobuf())") == ["True"]
+    assert output_of("from orbit_net._rpc.codec.pb2 import check; print(check.matches_protobuf())") == ["True"]
 
 
 @relies_on("_betterproto", "_from_binary", "_merge_from_binary", "_SetListener", "_fields_by_tag", "_message_listener")

@@ -73,7 +73,8 @@ anyio.run(main, backend=sys.argv[1])
 
 def test_forked_child_keeps_neither_listener_nor_connection_open(anyio_backend):
     program = """
-from orbit_net.net import connect, parse_address
+from orbit_net._rpc.transport.sockets.address import parse_address
+from orbit_net.net import connect
 
 async def main():
     async with Server([]) as server:
@@ -95,7 +96,8 @@ anyio.run(main, backend=sys.argv[1])
 
 def test_forked_child_that_closes_a_listener_leaves_the_socket_file(socket_folder):
     program = """
-from orbit_net.net import listen, parse_address
+from orbit_net._rpc.transport.sockets.address import parse_address
+from orbit_net.net import listen
 
 async def main():
     [listener], _ = await listen(parse_address("unix:" + sys.argv[1]))

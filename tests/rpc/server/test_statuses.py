@@ -353,11 +353,11 @@ async def test_stray_cancelled_error_in_a_handler_fails_only_its_call_as_unknown
 
 
 @pytest.mark.filterwarnings("error")
-async def test_streaming_handler_that_returns_a_list_logs_a_hint_to_yield(caplog):
+async def test_streaming_handler_that_returns_no_stream_logs_a_hint_to_yield(caplog):
     async def later(request):
         return [request]
 
-    for method in (later, lambda request: [request]):
+    for method in (later, lambda request: request):
         caplog.clear()
         service = Echo()
         service.count = method
