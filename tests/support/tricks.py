@@ -48,7 +48,6 @@ CODE_OBJECTS = {
     "_rpc/codec/pb2/dispatch.py": "recognises the serializers of protobuf and proto-plus by the names that they use",
     "_rpc/codec/pb2/functions.py": "finds whether protobuf's encoder copies the values of a map",
     "grpcio/aio/_server.py": "recognises an async handler by its flags",
-    "testing/pytest.py": "finds whether another plugin's fixture requests ours with getfixturevalue",
 }
 """Reads of a function's bytecode object: its names, constants, flags or file."""
 
@@ -63,7 +62,6 @@ EXCEPTION_TEXTS = {
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
-    "_rpc/server/blocking.py": "recognises the errors of asyncio, trio, anyio and sniffio for a missing event loop",
     "_tools/cli/schema/message_formats.py": "takes the type or the field from protobuf's JSON errors",
 }
 """Decisions that depend on the wording of another library's or server's error. Each needs a test of that wording."""
@@ -94,9 +92,7 @@ PLACEHOLDERS = {
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
-    "_base/constructors.py",
     "_base/deprecation.py",
-    "_base/moved.py",
     "_base/public.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",
@@ -105,7 +101,6 @@ OWN_CLASSES = {
     "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",
     "_rpc/codec/classes/oneofs.py",
-    "_rpc/server/settings.py",
     "message.py",
 }
 """Modules that only complete our own classes and their subclasses, or cache a value on a class under our own name."""
