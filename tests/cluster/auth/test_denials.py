@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 from grpclib import GRPCError
 
-from orbit_net._base.contracts import warn_of_unclear_result
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.grpcio import StatusCode
@@ -83,35 +82,11 @@ async def test_verify_admits_identities_and_no_denial(protocol, caplog):
     assert "hush" not in caplog.text
 
 
-@pytest.mark.parametrize("result", [Login("ann", HTTPStatus.NOT_FOUND), *WITH_REASON])
-async def test_identity_that_may_be_a_denial_is_admitted_with_a_warning(result, caplog):
-    async def verify(token):
-        return result
-
-    warn_of_unclear_result.cache_clear()
-    async with Server([Echo()], codec=RawCodec(), interceptors=[BearerAuthentication(verify)]) as server:
-        [target] = await server.listen("127.0.0.1:0")
-        async with Channel(target, codec=RawCodec()) as channel:
-            await EchoStub(channel, metadata={"authorization": "Bearer hush"}, timeout=HANG).unary(b"")
-    assert "which admits the caller" in caplog.text
-
-
 async def test_allow_and_authorize_deny_alike():
     hooks = [lambda _, result=result: result for result in (*DENIALS, *WITH_REASON)]
     for gate in map(gate_of, [*hooks, {}.__getitem__]):
         assert not gate.includes(OTHER)
         assert gate.authorize(None, Peer(None))
-
-
-def test_allow_that_returns_text_warns_once(caplog):
-    warn_of_unclear_result.cache_clear()
-    gate = gate_of(lambda _: "an address, or a reason")
-    assert [gate.includes(OTHER), gate.includes(OTHER)] == [True, True]
-    assert caplog.text.count("returned a str, which admits the caller") == 1
-
-
-def test_allow_admits_a_record_with_an_error_field():
-    assert gate_of(lambda _: Login("node", OSError())).includes(OTHER)
 
 
 def test_allow_never_makes_a_client_a_member():

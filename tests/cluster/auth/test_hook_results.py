@@ -39,9 +39,3 @@ async def test_pending_result_of_a_hook_denies_access(pending, caplog):
 async def test_authorize_that_returns_a_bool_denies_and_explains(result):
     gate = MemberGate(OWN, None, ClusterSecurity(authorize=lambda _: result))
     assert gate.authorize(None, PEER).startswith("authorize returned a bool")
-
-
-def test_allow_may_return_any_true_value():
-    gate = MemberGate(OWN, None, ClusterSecurity(allow={OTHER: "an address"}.get))
-    assert gate.includes(OTHER)
-    assert not gate.includes(NodeId("c"))

@@ -190,7 +190,7 @@ def test_invoke_and_status_commands_work_with_any_stdout_encoding(encoding, oper
     monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding))
     as_in_an_ascii_locale = '["Zoë 文"]'.encode().decode("ascii", "surrogateescape")
     assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", as_in_an_ascii_locale]) == 0
-    assert output.buffer.getvalue() == b'"Zo\\u00eb \\u6587"\n'
+    assert output.buffer.getvalue() == '"Zoë 文"\n'.encode()
     main(["status", "--plaintext", operated.address])
     assert operated.address.encode() in output.buffer.getvalue()
 

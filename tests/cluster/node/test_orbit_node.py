@@ -370,7 +370,7 @@ async def test_node_serves_prometheus_metrics_or_names_the_missing_extra(monkeyp
             [address] = node._page.addresses
             host, _, port = address.rpartition(":")
             async with await anyio.connect_tcp(host, int(port)) as stream:
-                await stream.send(b"GET /metrics HTTP/1.1\r\n\r\n")
+                await stream.send(b"GET /metrics HTTP/1.0\r\n\r\n")
                 page = b"".join([part async for part in stream]).decode()
     assert 'orbit_raft_leads{orbit_node="default:a"} 1.0' in page
     monkeypatch.setitem(sys.modules, "orbit_net.telemetry.prometheus", None)

@@ -9,7 +9,6 @@ from rich.text import Text
 
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.cluster.table import Tone
-from orbit_net._tools.cli.encoding import is_unicode_output
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -85,7 +84,7 @@ def _line(cells: Sequence[Text], columns: Sequence[Column], widths: dict[int, in
         text = cells[place].copy()
         missing = width - cell_len(text.plain)
         if missing < 0:
-            text = Text(f"{set_cell_size(text.plain, width - 1)}{'…' if is_unicode_output() else '~'}", text.style)
+            text = Text(f"{set_cell_size(text.plain, width - 1)}…", text.style)
         if columns[place].is_number:
             text.pad_left(max(0, missing))
         elif place != last or style == "reverse":
