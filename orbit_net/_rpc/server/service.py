@@ -50,7 +50,9 @@ class Service(ABC):
         async def handle(stream: ServerStream[Any, Any]) -> None:
             await send_all(stream, method(await stream.recv_message()))
 
-        return handle if isasyncgenfunction(method) else PlainMethod(method, Cardinality.UNARY_STREAM).handle
+        if isasyncgenfunction(method) or _is_placeholder(self, method):
+            return handle
+        return PlainMethod(method, Cardinality.UNARY_STREAM).handle
 
     def _stream_unary(self, method: Callable[[Any], Any]) -> Callable[[ServerStream[Any, Any]], Awaitable[None]]:
         async def handle(stream: ServerStream[Any, Any]) -> None:
@@ -65,14 +67,27 @@ class Service(ABC):
 
         if iscoroutinefunction(method):
             return method
-        return handle if isasyncgenfunction(method) else PlainMethod(method, Cardinality.STREAM_STREAM).handle
+        if isasyncgenfunction(method) or _is_placeholder(self, method):
+            return handle
+        return PlainMethod(method, Cardinality.STREAM_STREAM).handle
+
+
+def _generated_bases(service: object) -> list[type]:
+    """Return the bases that define ``__mapping__`` and the rpcs' placeholders. A subclass may extend the mapping."""
+    mapping = [cls for cls in type(service).__mro__ if "__mapping__" in vars(cls) and cls is not Service]
+    return [cls for cls in mapping if not any(other in cls.__mro__[1:] for other in mapping)]
+
+
+def _is_placeholder(service: Service, method: object) -> bool:
+    """Return whether a method only raises UNIMPLEMENTED. It is a plain ``def``, but needs no thread."""
+    function = getattr(method, "__func__", method)
+    bases = [base for base in _generated_bases(service) if "__descriptors__" in vars(base)]
+    return any(function is member for base in bases for member in vars(base).values())
 
 
 def warn_of_misnamed_methods(service: Any) -> None:
     """Log each public method whose name differs from that of an unimplemented rpc only in case or underscores."""
-    # A generated base defines __mapping__ and a placeholder for each rpc. A subclass may extend the mapping.
-    mapping = [cls for cls in type(service).__mro__ if "__mapping__" in vars(cls) and cls is not Service]
-    bases = [cls for cls in mapping if not any(other in cls.__mro__[1:] for other in mapping)]
+    bases = _generated_bases(service)
     if type(service) in bases:
         return
     placeholders = {name: method for cls in reversed(bases) for name, method in vars(cls).items()}

@@ -3,15 +3,18 @@
 import asyncio
 import gc
 import threading
+from concurrent.futures import Executor
 
 import anyio
 import pytest
 
 from orbit_net import sync
 from orbit_net.client import Channel, TlsConfig
+from orbit_net.errors import RpcError
 from orbit_net.grpclib import client as grpclib_client
 from orbit_net.grpclib import server as grpclib_server
 from orbit_net.grpclib import testing as grpclib_testing
+from orbit_net.server import Server
 from orbit_net.testing import ChannelFor
 from support.timeouts import HANG
 
@@ -243,3 +246,17 @@ async def test_certificate_provider_does_not_hold_the_event_loop(free_tcp_port):
         pass
     [thread] = threads
     assert thread is not threading.current_thread()
+
+
+async def test_unimplemented_streaming_method_needs_no_thread(shop):
+    class NoThreads(Executor):
+        def submit(self, function, /, *arguments):
+            raise AssertionError("a thread was requested")
+
+    class Shop(shop.services.ShopBase): ...
+
+    async with Server([Shop()], executor=NoThreads()) as server:
+        [address] = await server.listen("127.0.0.1:0")
+        async with Channel(address) as channel, shop.services.ShopStub(channel).trade() as stream:
+            with pytest.raises(RpcError, match="UNIMPLEMENTED"):
+                await stream.recv_message()
