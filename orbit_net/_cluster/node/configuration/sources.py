@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.switches import SWITCHES
-from orbit_net._base.text_files import encoding_of
 from orbit_net._base.validation import shown
 from orbit_net._cluster.node.configuration.errors import ConfigIssue, ConfigValidationError
 from orbit_net._cluster.node.configuration.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
@@ -44,6 +43,7 @@ _VARIABLES: Final = {key.variable: key for key in KEYS.values()}
 _NOT_KEYS: Final = (FILE_VARIABLE, *SWITCHES)
 _OF_KUBERNETES: Final = re.compile(r"_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)$")
 """The service discovery variables that Kubernetes sets for a service named ``orbit-net``, which are ignored."""
+_NOT_UTF8: Final = "the file is not UTF-8 text, which TOML requires: save it as UTF-8"
 _POSITION: Final = re.compile(r" \(at line (\d+), column \d+\)$")
 _PASTED: Final = re.compile(r"[\xa0\u200b\u2018\u2019\u201c\u201d]")
 """Spaces and quotation marks that come with text from web pages, and look like those of TOML."""
@@ -244,12 +244,14 @@ def _of_file(file: Path) -> Iterator[_Assignment]:
 
 def _text(file: Path) -> str:
     try:
-        data = file.read_bytes()
-        return data.decode(encoding_of(data))
+        text = file.read_bytes().decode("utf-8-sig")
     except OSError as error:
         raise _unreadable(str(file), f"the file cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise _unreadable(str(file), "the file is not valid UTF-8, which TOML requires") from None
+        raise _unreadable(str(file), _NOT_UTF8) from None
+    if "\0" in text:  # UTF-16 without a byte order mark decodes without an error
+        raise _unreadable(str(file), _NOT_UTF8)
+    return text
 
 
 def _unreadable(place: str, text: str) -> ConfigValidationError:
