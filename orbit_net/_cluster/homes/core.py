@@ -70,7 +70,7 @@ class HomesCore:
         self.used = False
         """Whether the vote log is on disk and has states."""
         self.views: dict[NodeId, View | None] = {}
-        """None for a node that keeps no record: an earlier release, or Orbit-RS."""
+        """None for a node that keeps no record: Orbit-RS."""
         self._joins = joins
 
     @property
@@ -159,7 +159,7 @@ class HomesCore:
         if any(view.recorded or view.homes.keys() != self.peers for view in views):
             return None
         if self._joins and self.record.fresh and None in others:
-            return None  # the shards are those of the others' [peers], which an earlier release does not report
+            return None  # the shards are those of the others' [peers], which Orbit-RS does not report
         # Beside a node that has states, an empty one may have lost its own.
         used = any(view.used for view in views)
         reported = {view.node: view.homes[view.node] for view in views if not (used and view.fresh)}

@@ -16,8 +16,7 @@ share this entry are equal up to it.
 A notice that is lost or ignored costs only time, because the leader also sends its commit index through Raft within two
 ticks of Raft's timer.
 
-If a follower requests no notice, the leader sends the commit index through Raft immediately. A leader of release 0.5.0
-always does so, since it ignores requests for a notice.
+If a follower requests no notice, the leader sends the commit index through Raft immediately.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from math import isfinite
 from typing import Final
 
 CALLER_TIME: Final = "orbit-caller-time"
-"""The metadata key of ``GetReport`` for the caller's Unix time in seconds. Older nodes ignore it."""
+"""The metadata key of ``GetReport`` for the caller's Unix time in seconds."""
 _TOLERANCE: Final = 30.0
 """Seconds. The request's delay counts as an offset, so this is ten times the default timeout of a poll."""
 

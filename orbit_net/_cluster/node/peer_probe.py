@@ -29,7 +29,7 @@ Result = TypeVar("Result")
 
 _TIMEOUT: Final = 2.0
 PROGRESS_ONLY: Final = "orbit-progress-only"
-"""The metadata key by which a member limits ``GetReport`` to what ``authorize`` may not deny. Older nodes ignore it."""
+"""The metadata key by which a member limits ``GetReport`` to what ``authorize`` may not deny."""
 
 
 async def get_progress(channel: Channel) -> GetReportResponse:
@@ -64,7 +64,7 @@ async def peer_reports(parts: NodeParts) -> dict[NodeId, GetReportResponse]:
 
 
 async def store_reports(parts: NodeParts, kept: CallChannels | None = None) -> dict[NodeId, StoreReport]:
-    """Return the state store of each peer that responds. It is empty if the peer uses none, or is of version 0.2.0.
+    """Return the state store of each peer that responds. It is empty if the peer uses none.
 
     ``kept`` is from :func:`peer_channels`. Without it, each request has a connection of its own.
     """

@@ -63,7 +63,7 @@ async def other_writers(parts: NodeParts, actor_type: str, schema: str) -> list[
     """Return a message for each peer that may save actors of a type in another schema."""
     reports = await peer_reports(parts)
     found = [
-        f"{node.key} runs another version of the class" if one.schema else f"{node.key} runs orbit_net 0.3.0 or earlier"
+        f"{node.key} runs another version of the class"
         for node, report in reports.items()
         for one in report.actors
         if one.type == actor_type and one.schema != schema

@@ -249,7 +249,7 @@ class StateService(StateServiceBase):
         except InvocationFailed as error:
             reason = error.reason
             if f"no method {REPAIR!r}" in reason:
-                reason = "its node runs orbit_net 0.2.0 or earlier, or has a plain class for it; upgrade that node"
+                reason = "its node has a plain class for it; deploy the durable class there"
             raise GRPCError(Status.FAILED_PRECONDITION, f"{reference} was not changed: {reason}") from error
         except ConfigurationError as error:  # too large for a message
             raise GRPCError(Status.INVALID_ARGUMENT, f"{reference} was not changed: {error}") from error

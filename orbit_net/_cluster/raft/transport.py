@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from orbit_net._base.by_position import by_position
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
@@ -49,19 +48,16 @@ class Receiver(Protocol):
 class UnaryTransport(Protocol):
     """The three methods of Orbit-RS's ``RaftTransport`` trait."""
 
-    @by_position
-    async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
+    async def send_vote_request(self, target: NodeId, request: VoteRequest, /) -> VoteResponse:
         """Send a vote request and return the response. Raises an :class:`OrbitError` on failure."""
         ...
 
-    @by_position
-    async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
+    async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest, /) -> AppendEntriesResponse:
         """Send an AppendEntries request and return the response. Raises an :class:`OrbitError` on failure."""
         ...
 
-    @by_position
     async def broadcast_heartbeat(
-        self, nodes: Iterable[NodeId], request: AppendEntriesRequest
+        self, nodes: Iterable[NodeId], request: AppendEntriesRequest, /
     ) -> list[AppendEntriesResponse]:
         """Send one request to several nodes concurrently, and return the responses that arrive."""
         ...
@@ -74,13 +70,11 @@ class MessageTransport(Protocol):
         """Deliver incoming messages until cancelled."""
         ...
 
-    @by_position
-    def send(self, message: Message) -> None:
+    def send(self, message: Message, /) -> None:
         """Send a message without waiting."""
         ...
 
-    @by_position
-    def update_node_address(self, node_id: NodeId, address: str) -> object:
+    def update_node_address(self, node_id: NodeId, address: str, /) -> object:
         """Set a node's address."""
         ...
 
@@ -102,8 +96,7 @@ class RaftTransport(UnaryTransport, Protocol):
         """Call ``task_status.started()``, then deliver incoming messages to ``receiver`` until cancelled."""
         ...
 
-    @by_position
-    def send(self, message: Message) -> None:
+    def send(self, message: Message, /) -> None:
         """Send to ``message.target``, in order, without waiting; drop what cannot be sent.
 
         Copy a snapshot's ``data`` before you deliver it, even inside one process. It reads the sender's file, and
@@ -111,7 +104,6 @@ class RaftTransport(UnaryTransport, Protocol):
         """
         ...
 
-    @by_position
-    def update_node_address(self, node_id: NodeId, address: str) -> object:
+    def update_node_address(self, node_id: NodeId, address: str, /) -> object:
         """Set a node's address, with immediate effect. The return value is ignored."""
         ...

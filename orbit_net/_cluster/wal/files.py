@@ -167,8 +167,6 @@ class Files(Protocol):
 class LocalFiles:
     """The local file system."""
 
-    _sync: Callable[[int], None] | None = None
-
     def make_directory(self, path: Path) -> None:
         """Create one directory."""
         path.mkdir(DIRECTORY)
@@ -184,7 +182,7 @@ class LocalFiles:
     def open(self, path: Path, *, create: bool = False) -> OpenFile:
         """Open an existing file, or with ``create`` replace it with an empty one."""
         kind = _SeekingFile if WINDOWS else _LocalFile
-        return kind(os.open(path, os.O_RDWR | _BINARY | (os.O_CREAT | os.O_TRUNC if create else 0), FILE), self._sync)
+        return kind(os.open(path, os.O_RDWR | _BINARY | (os.O_CREAT | os.O_TRUNC if create else 0), FILE))
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename a file or a directory."""
@@ -204,7 +202,7 @@ class LocalFiles:
         try:
             descriptor = os.open(path, os.O_RDWR | _BINARY | _OBTAIN_DIR if WINDOWS else os.O_RDONLY)
             try:
-                (self._sync or full_sync)(descriptor)
+                full_sync(descriptor)
             finally:
                 os.close(descriptor)
         except OSError as error:
@@ -221,17 +219,9 @@ class LocalFiles:
             lock.release()  # the file was removed between opening and locking
 
 
-class CustomSyncFiles(LocalFiles):
-    """The local file system, with a custom ``sync`` function for file and directory descriptors."""
-
-    def __init__(self, sync: Callable[[int], None]) -> None:
-        self._sync = sync
-
-
 class _LocalFile:
-    def __init__(self, descriptor: int, sync: Callable[[int], None] | None) -> None:
+    def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._sync = sync
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
@@ -259,7 +249,7 @@ class _LocalFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        (self._sync or _DATA_SYNC)(self._descriptor)
+        _DATA_SYNC(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
@@ -268,8 +258,8 @@ class _LocalFile:
 class _SeekingFile(_LocalFile):
     """A file for Windows, where a lock makes each seek and its read or write atomic."""
 
-    def __init__(self, descriptor: int, sync: Callable[[int], None] | None) -> None:
-        super().__init__(descriptor, sync)
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(descriptor)
         self._seek_lock = Lock()
 
     def _read(self, size: int, offset: int) -> bytes:

@@ -116,7 +116,7 @@ class Guard:
                 self._check_running()
                 await handle(stream)
             except OutcomeUnknown as error:
-                if isinstance(error, (StorageError, InternalError)):  # no timeout, but the node's failure
+                if isinstance(error.__cause__, (StorageError, InternalError)):  # no timeout, but the node's failure
                     self._check_running()
                 raise GRPCError(*TIMED_OUT) from error
             except (StorageError, RaftError, InternalError, DecodeError) as error:

@@ -9,7 +9,6 @@ from orbit_net._cluster.auth.cluster_security import authenticates_nodes
 from orbit_net._cluster.node.configuration.unused import unused_settings, warn
 from orbit_net._cluster.node.gates.client_gate import ClientGate, warn_of_trusted_loopback
 from orbit_net._cluster.node.gates.proven_members import ProvenMembers
-from orbit_net._rpc.interceptors.authentication import BearerAuthentication
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -47,20 +46,6 @@ def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services:
         warn([f"authorize is not called for your own services ({names}): pass authenticate= or interceptors="])
     if authenticates:
         warn_of_trusted_loopback(security)
-
-
-def check_assigned_authenticate(value: object, interceptors: list[object], *, is_subclass: bool) -> None:
-    """Report a value of ``node.authenticate`` that is not among the ``interceptors`` that the node runs.
-
-    Raises :class:`ConfigurationError` if that leaves the node open to all callers. The other cases only log a warning,
-    because a program may keep an attribute of that name for its own use.
-    """
-    if not callable(value) or value in interceptors:
-        return
-    problem = "assigning node.authenticate has no effect: pass authenticate= to OrbitNode()"
-    if isinstance(value, BearerAuthentication) and not interceptors and not is_subclass:
-        raise ConfigurationError(problem)
-    warn([problem])
 
 
 def warn_if_unprotected(parts: NodeParts) -> None:

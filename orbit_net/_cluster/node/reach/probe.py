@@ -106,7 +106,7 @@ class Probe:
         self.responds = False
         """Whether the last query got a response, over a new or an established connection."""
         self.report: ReachReportProto | None = None
-        """The report in that response. Older nodes and Orbit-RS send none."""
+        """The report in that response. Orbit-RS sends none."""
         self._own = own
         self._dialing = dialing
         self._port_due = -inf

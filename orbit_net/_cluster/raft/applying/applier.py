@@ -30,7 +30,6 @@ from anyio.lowlevel import checkpoint
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import clock
-from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import completed, is_written, not_run
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
@@ -280,18 +279,8 @@ async def restore_at_start(machine: AnyStateMachine, data: Iterable[bytes]) -> N
     """Restore ``machine`` on the event loop, and let other tasks run between batches of steps."""
     now = clock()
     end = now() + _SECONDS
-    try:
-        with closing(restoring(machine, data)) as steps:
-            for _ in steps:
-                if now() >= end:
-                    await checkpoint()
-                    end = now() + _SECONDS
-    except RuntimeError as error:
-        # Up to 0.8.0 this ran on a worker thread, where asyncio.run() and anyio.from_thread work. On the event loop
-        # they raise RuntimeError. A restore replaces the whole state, so it is safe to repeat.
-        await run_to_completion(lambda: deque(restoring(machine, data), maxlen=0))
-        _log.warning(
-            "the Raft state machine was restored on a worker thread, because on the event loop it raised %s. "
-            "A snapshot from the leader is restored only on the event loop, and would stop this node",
-            shown(error),
-        )
+    with closing(restoring(machine, data)) as steps:
+        for _ in steps:
+            if now() >= end:
+                await checkpoint()
+                end = now() + _SECONDS

@@ -218,7 +218,7 @@ class Waiters:
             waiter.succeed(wanted)
 
     def fail_all(self, error: Exception) -> None:
-        """Fail all waiters with ``error``. For a proposal, it is also an :class:`OutcomeUnknown`."""
+        """Fail all waiters with ``error``. A proposal gets an :class:`OutcomeUnknown` with that cause."""
         for waiter in (*self.entries.values(), *self._displaced):
             waiter.fail(after_sending(error))
         confirmed = [waiter for _, _, waiter in self._confirmed]

@@ -12,7 +12,7 @@ What ``propose`` does on a follower:
   ``ProposalDropped``.
 - This node was removed, or the leader rejects its credentials: ``NotLeader`` with the reason. A command in flight may
   get ``OutcomeUnknown``.
-- The leader runs Orbit-RS, or 0.8.0 or earlier: ``NotLeader`` with the reason.
+- The leader runs Orbit-RS: ``NotLeader`` with the reason.
 - The transport is not a ``GrpcRaftTransport``, or has no address for the leader: ``NotLeader`` with the reason.
 
 A read is repeated until its timeout. It fails at once only if too many calls wait, if this node was removed or

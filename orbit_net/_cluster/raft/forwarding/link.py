@@ -1,7 +1,7 @@
 """The gRPC stream on which a member forwards requests to the Raft leader.
 
 It is an ``Exchange`` call, so every rule that a server has for Raft's messages covers it. It is not the call that
-carries votes, because a leader of an earlier release ends the stream at a message that it does not know.
+carries votes, so a leader that refuses it still gets those.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _REFUSALS: Final = {
     Status.UNIMPLEMENTED: "the leader does not support forwarding; it may run Orbit-RS",
-    Status.INVALID_ARGUMENT: "the leader does not support forwarding; it may run an earlier release",
+    Status.INVALID_ARGUMENT: "the leader rejects the request",
     Status.PERMISSION_DENIED: "the leader rejects this node",
     Status.UNAUTHENTICATED: "the leader rejects this node",
 }

@@ -2,8 +2,8 @@
 
 A founder has no address in the log. It cannot simply get one, because a stored address overrules the transport's, and
 programs move a founder by changing their configuration. So each change of members carries the leader's addresses of the
-founders as hints, which a node uses only if it has no address. Earlier releases drop them, and so does a program's
-own serialisation. Copies of one entry may thus differ in their hints, on which no decision of Raft depends.
+founders as hints, which a node uses only if it has no address. A program's own serialisation drops them.
+Copies of one entry may thus differ in their hints, on which no decision of Raft depends.
 
 At a restart, what the log stores overrules the arguments:
 

@@ -25,7 +25,7 @@ from orbit_net._cluster.raft.snapshots.compactor import Compactor
 from orbit_net._cluster.raft.snapshots.intake import with_progress
 from orbit_net._cluster.raft.snapshots.reader import SnapshotReader
 from orbit_net._cluster.raft.snapshots.restore_notice import RestoreNotice
-from orbit_net._cluster.raft.storage.adapter import persist
+from orbit_net._cluster.raft.storage.contract import persist
 from orbit_net._cluster.raft.storage.encoding import readable
 from orbit_net._cluster.raft.storage.writer import StorageWriter
 from orbit_net.errors import (

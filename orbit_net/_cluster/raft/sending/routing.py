@@ -190,8 +190,8 @@ class MessageRouter:
 
     def release_former(self, current: Set[str]) -> None:
         """Let the transport end its connections to all other nodes."""
-        if (release := getattr(type(self._transport), "_release_former", None)) is not None:  # a mock has any method
-            self._call(release, self._transport, current)
+        if (release := getattr(self._transport, "_release_former", None)) is not None:
+            self._call(release, current)
 
     def check_address(self, address: str) -> None:
         """Raise :class:`ConfigurationError` if the transport rejects ``address``.

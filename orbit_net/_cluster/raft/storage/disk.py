@@ -10,8 +10,6 @@ from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.contracts import plain
-from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._cluster.raft.core.membership import Membership
@@ -27,13 +25,13 @@ from orbit_net._cluster.raft.storage.gaps import check_no_gap
 from orbit_net._cluster.raft.storage.memory import Recovered
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.directory import LogDirectory
-from orbit_net._cluster.wal.files import CustomSyncFiles, with_remedy
+from orbit_net._cluster.wal.files import with_remedy
 from orbit_net._cluster.wal.folders import RAFT, check_folder, decoding
 from orbit_net._cluster.wal.migration import Migration, warn_of_unused
-from orbit_net.errors import ConfigurationError, StorageCorrupted, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
     from random import Random
 
@@ -70,7 +68,6 @@ class DurableStorage:
             are lost.
         files: The file system interface, for simulations.
         random: Source of the log ID, for simulations.
-        sync: Deprecated. Called with a file descriptor instead of ``fsync``.
     """
 
     blocking = True
@@ -82,14 +79,7 @@ class DurableStorage:
         replace_damaged: bool = False,
         files: Files | None = None,
         random: Random | None = None,
-        sync: Callable[[int], None] | None = None,
     ) -> None:
-        if sync is not None:
-            warn_deprecated("DurableStorage(sync=)", "files=")
-            if files is not None:
-                raise ConfigurationError("DurableStorage takes the argument sync= or files=, not both")
-            plain("DurableStorage.sync", sync)
-            files = CustomSyncFiles(sync)
         self._replace_damaged = replace_damaged
         self._files = files or LocalFiles()
         self._log = RecordLog(directory, advice=_ADVICE, files=self._files, random=random)

@@ -4,21 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit_net.errors import InternalError, StorageCorrupted
+from orbit_net.errors import StorageCorrupted
 
 if TYPE_CHECKING:
     from orbit_net._cluster.raft.storage.memory import Recovered
 
 
-class LogGap(StorageCorrupted, InternalError):
-    """A stored Raft log lacks the entries that follow its snapshot.
-
-    It is also an :class:`InternalError`, because programs written for releases up to 0.9.0 catch that.
-    """
-
-
 def check_no_gap(stored: Recovered, *, where: object, advice: str) -> None:
-    """Raise :class:`LogGap` if entries are missing between the snapshot and the first entry.
+    """Raise :class:`StorageCorrupted` if entries are missing between the snapshot and the first entry.
 
     Its message names the storage ``where``, and ends with ``advice``. Its cause has the message without the advice.
     """
@@ -29,4 +22,4 @@ def check_no_gap(stored: Recovered, *, where: object, advice: str) -> None:
         damage = StorageCorrupted(
             f"the Raft log in {where} has a gap: its snapshot ends at index {covered}, and its entries start at {first}"
         )
-        raise LogGap(f"{damage}. {advice}") from damage
+        raise StorageCorrupted(f"{damage}. {advice}") from damage

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, replace
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Protocol
 
-from orbit_net._base.by_position import by_position
 from orbit_net._base.public import set_module
 from orbit_net._cluster.raft.core.messages import Entry, HardState, Snapshot
 
@@ -50,16 +49,14 @@ class Storage(Protocol):
         """Return the stored term, vote, snapshot and log entries. Called once, before any other method."""
         ...
 
-    @by_position
-    def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
+    def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry], /) -> None:
         """Durably store Raft's term and vote, a snapshot and log entries, whichever are given.
 
         A snapshot replaces all stored entries. New entries replace the stored ones at their index and above.
         """
         ...
 
-    @by_position
-    def compact(self, snapshot: Snapshot, first: int) -> None:
+    def compact(self, snapshot: Snapshot, first: int, /) -> None:
         """Store a snapshot of this node's state machine. Log entries before index ``first`` may then be discarded.
 
         Iterate over ``snapshot.data`` only once. If the iteration raises, propagate the exception and change nothing.

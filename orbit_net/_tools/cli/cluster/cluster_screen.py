@@ -158,7 +158,7 @@ def _unchecked(overview: Overview) -> Iterator[Row]:
     if len(overview.nodes) > 1:
         for node in overview.nodes:
             if node.answers and node.cannot_reach is None:
-                text = "does not check its connections to other nodes: it has a static directory or an older release"
+                text = "does not check its connections to other nodes: it has a static directory"
                 yield Row([Cell(node.name), Cell(text)])
 
 

@@ -76,7 +76,7 @@ def address_warnings(report: GetReportResponse, leading: RaftReport | None) -> l
         return []
     names_at: dict[str, list[str]] = {}
     for member in leading.members:
-        if member.address:  # older releases report none
+        if member.address:  # the leader may know none
             names_at.setdefault(member.address, []).append(member.node_id)
     warnings = []
     for address, names in names_at.items():

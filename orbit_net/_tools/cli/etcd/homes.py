@@ -61,7 +61,7 @@ class Removal(NamedTuple):
 
 
 async def homes_of(channel: Channel, connection: ConnectionOptions) -> Homes | None:
-    """Return a node's homes; None for an etcd, or a node of an earlier release."""
+    """Return a node's homes; None for a server that is no ``OrbitNode``, such as etcd."""
     try:
         answer = await HomesServiceStub(channel, **connection.for_calls()).get_homes(GetHomesRequest(), timeout=_ANSWER)
     except RpcError as error:
