@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.home_record import Home, Record
+from orbit_net._cluster.homes.record import Home, Record
 from orbit_net._cluster.model.key import forms_of
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, NodeId

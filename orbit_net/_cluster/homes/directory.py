@@ -17,9 +17,9 @@ from orbit_net._base.aio.threads import run_cleanup, run_to_completion
 from orbit_net._base.lru import BoundedDict
 from orbit_net._cluster.auth.cluster_security import tls_of
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.core import MEMORY, HomesCore, names, shards_of
 from orbit_net._cluster.homes.encoding import view_from_proto, view_to_proto
+from orbit_net._cluster.homes.record import Record
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.silence import PeerKind, noticing_silence
 from orbit_net._cluster.transactions.placement.custody import Custody
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from os import PathLike
 
     from orbit_net._cluster.homes.core import View
-    from orbit_net._cluster.wal import RecordLog
     from orbit_net._rpc.transport.security.credentials import Credentials
     from orbit_net.client import Channel, TransportConfig
     from orbit_net.model import AddressableReference, NodeId
@@ -144,20 +143,11 @@ class HomeDirectory:
             )
         if not has_log:
             await transactions.open()
-        self._begin()
-        if self.transactional:
-            await self.update()
-
-    def resume(self, log: RecordLog | None) -> None:
-        """Open without I/O, after the transactions have. See :meth:`RecordStore.adopt` for ``log``."""
-        if self._store is not None and log is not None:
-            self.core.record = self._store.adopt(log)
-        self._begin()
-
-    def _begin(self) -> None:
         self.core.log_id = self.custody.log_id or MEMORY
         self._checked = len(self.addresses) == 1
         self._refresh()
+        if self.transactional:
+            await self.update()
 
     async def aclose(self) -> None:
         """Close the record's log."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.home_record import Home
 from orbit_net._cluster.homes.core import View
+from orbit_net._cluster.homes.record import Home
 from orbit_net._cluster.transactions.core.records import Kept, Known, Pruned, Stored
 from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.storage.log import MemoryVoteLog

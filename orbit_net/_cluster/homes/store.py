@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.home_record import Record, decode_homes, encode_homes
+from orbit_net._cluster.homes.record import Record, decode_homes, encode_homes
 from orbit_net._cluster.wal import LocalFiles, RecordLog
 from orbit_net._cluster.wal.folders import TRANSACTION_LOG, TRANSACTIONS, check_folder, decoding, names_in
 from orbit_net.errors import StorageError
@@ -43,11 +43,6 @@ class RecordStore:
         if record.fresh:  # else the next start would take the new vote log for one of an earlier release
             self.save(record)
         return record
-
-    def adopt(self, log: RecordLog) -> Record:
-        """Instead of :meth:`load`, take over a loaded log that has at most the record of a new folder. No I/O."""
-        self._log = log
-        return Record(fresh=not log.fresh)
 
     def save(self, record: Record) -> None:
         """Store a record durably."""

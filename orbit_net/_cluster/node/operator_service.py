@@ -28,7 +28,7 @@ from orbit_net.security import MemberGate
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
     from orbit_net._cluster.node.features.transactions import TransactionFeature
     from orbit_net._cluster.node.parts import NodeParts
@@ -54,7 +54,7 @@ class OperatorService(OperatorServiceBase):
         readiness: Readiness,
         links: LinkStates,
         leave: Callable[[], object],
-        transactions: Callable[[], Awaitable[TransactionFeature]],
+        transactions: Callable[[], TransactionFeature],
     ) -> None:
         security = parts.config.security
         self.exposed = _EXPOSED if security is None else None
@@ -105,7 +105,7 @@ class OperatorService(OperatorServiceBase):
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
         """List the transactions that have not ended here."""
         self.check(changes=False)
-        return (await self._transactions()).list_transactions(request)
+        return self._transactions().list_transactions(request)
 
     async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
         """Commit or abort an in-doubt transaction.
@@ -113,7 +113,7 @@ class OperatorService(OperatorServiceBase):
         Fails with NOT_FOUND if it is not in doubt here, and with FAILED_PRECONDITION if its coordinator responds.
         """
         self.check(changes=True)
-        return await (await self._transactions()).resolve_transaction(request)
+        return await self._transactions().resolve_transaction(request)
 
     async def drain(self, request: DrainRequest) -> DrainResponse:
         """Start a graceful shutdown, as SIGTERM does. The response warns if Raft has no quorum without this node."""

@@ -35,10 +35,6 @@ def checkpoint_name(number: int) -> str:
     return f"{_CHECKPOINT}{number:012}"
 
 
-INITIAL_FILES: Final = sorted(["lock", segment_name(1), *_SMALL])
-"""The files of a log until its first checkpoint or second segment."""
-
-
 class LogDirectory:
     """The files of one log in ``path``. Methods raise :class:`OSError`, like those of :class:`Files`."""
 

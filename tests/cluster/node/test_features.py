@@ -1,9 +1,7 @@
-"""A node imports Raft, the key space and two-phase commit only when needed, and behaves the same either way."""
+"""A node opens two-phase commit at its start, and imports Raft and the key space only if they are configured."""
 
 import threading
 from contextlib import closing
-from contextvars import ContextVar
-from unittest import mock
 
 import anyio
 import pytest
@@ -12,7 +10,7 @@ from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.transactions.core.records import Decided
 from orbit_net._cluster.wal import RecordLog
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.orbit.node import GetHomesRequest, GetReportRequest
@@ -22,12 +20,16 @@ from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.transactions import DiskLog, TransactionId, TransactionOperation
 from support.bank_node import INITIAL, Purse, purse
 from support.programs import output_of
-from support.settle import turns, until
 
 pytestmark = pytest.mark.anyio
 slow = pytest.mark.slow
 
 LOGS = ("homes", "transactions/decisions", "transactions/votes")
+
+NO_HOMES = (
+    b'{"format":1,"homes":{},"origin":"","held":[],"fresh":true,"unconfirmed":false,"target":null,"source":null,'
+    b'"restoring":false}'
+)
 
 APPLICATION = """
 import sys
@@ -80,7 +82,7 @@ async def run(file):
 
 def print_features():
     packages = {name.split(".")[2] for name in sys.modules if name.startswith("orbit_net._cluster.")}
-    print(*sorted(packages & {"homes", "keyspace", "raft", "transactions"}))
+    print(*sorted(packages & {"keyspace", "raft"}))
 """
 STARTS = {
     "api": "import anyio; anyio.run(shop.run, 'a.toml')",
@@ -98,22 +100,18 @@ def run_shop(folder, start, more=""):
 
 @slow
 @pytest.mark.parametrize("start", STARTS)
-def test_node_with_durable_actors_imports_no_feature_at_its_first_or_a_later_start(tmp_path, start):
+def test_node_with_durable_actors_imports_no_raft_at_its_first_or_a_later_start(tmp_path, start):
     assert run_shop(tmp_path, start) == ["5", "SERVING"]
     assert run_shop(tmp_path, start) == ["10", "SERVING"]
 
 
 @slow
-def test_node_with_raft_imports_raft_and_the_key_space_but_not_two_phase_commit(tmp_path):
+def test_node_with_raft_imports_raft_and_the_key_space(tmp_path):
     assert run_shop(tmp_path, "api", '[directory]\nkind = "raft"') == ["5", "SERVING", "keyspace", "raft"]
 
 
 def new_node(data=":memory:"):
     return OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0", "data": str(data)}))
-
-
-def is_loaded(node):
-    return node._standby._built is not None
 
 
 async def deposit(node, amount):
@@ -128,29 +126,43 @@ async def report_of(node):
 
 
 def content_of(folder):
-    """Return the names of all files, and the records of the logs."""
-    found = {"files": sorted(path.relative_to(folder) for path in folder.rglob("*"))}
+    """Return the records of the logs."""
+    found = {}
     for name in LOGS:
         with closing(RecordLog(folder / name, advice="")) as log:
-            found[name] = [batch.records for batch in log.load()]
+            found[name] = [record for batch in log.load() for record in batch.records]
     return found
 
 
 @slow
-async def test_node_writes_the_same_folder_whether_or_not_it_loads_two_phase_commit(tmp_path):
-    for _ in range(3):
-        lazy, eager = new_node(tmp_path / "lazy"), new_node(tmp_path / "eager")
-        assert not eager.transactions.coordinator.serving
-        async with lazy, eager:
-            assert (is_loaded(lazy), eager.transactions.coordinator.serving) == (False, True)
-        assert content_of(tmp_path / "lazy") == content_of(tmp_path / "eager")
+async def test_folder_of_a_node_without_transactions_has_only_the_records_that_0_12_0_wrote(tmp_path):
+    for _ in range(2):
+        async with new_node(tmp_path) as node:
+            await node.wait_ready()
+    assert content_of(tmp_path) == {
+        "homes": [NO_HOMES],
+        "transactions/decisions": [b'["opened",1]', b'["opened",2]'],
+        "transactions/votes": [],
+    }
 
 
 @slow
-@pytest.mark.parametrize("used", [False, True])
-async def test_logs_are_locked_before_and_after_the_first_use_until_the_node_closes(tmp_path, used):
+async def test_folder_that_0_12_0_wrote_without_transactions_opens_and_takes_them(tmp_path):
+    for name, records in zip(LOGS, ([NO_HOMES], [b'["opened",1]', b'["opened",2]'], []), strict=True):
+        with closing(RecordLog(tmp_path / name, advice="")) as log:
+            log.load()
+            for record in records:
+                log.append([record])
     async with new_node(tmp_path) as node:
-        assert not used or node.transactions.coordinator.serving
+        node.register_participant("Purse", Purse())
+        await deposit(node, 5)
+        assert node.transactions.state(purse("ann")) == INITIAL + 5
+    assert b'["opened",3]' in content_of(tmp_path)["transactions/decisions"]
+
+
+@slow
+async def test_logs_are_locked_until_the_node_closes(tmp_path):
+    async with new_node(tmp_path):
         for name in LOGS:
             with pytest.raises(StorageError, match="in use"):
                 RecordLog(tmp_path / name, advice="").load()
@@ -179,36 +191,11 @@ async def test_writer_threads_start_with_the_first_transaction_and_end_with_the_
     assert [thread.is_alive() for thread in threads] == [False, False]
 
 
-def test_standby_has_the_methods_descriptors_and_warning_of_the_transaction_service():
-    node = new_node()
-    standby, service = node._standby.service, node.transactions.service
-
-    def described(one):
-        methods = [(path, handler[1:]) for path, handler in one.__mapping__().items()]
-        return methods, one.__descriptors__(), one.__comments__(), one.exposed
-
-    assert described(standby) == described(service)
-
-
-@pytest.mark.slow(all_loops=True)
-async def test_first_use_on_a_running_node_finds_transactions_open_without_waiting():
-    async with new_node() as node:
-        before = await report_of(node)
-        assert not is_loaded(node)
-        transactions = node.transactions
-        assert (transactions.coordinator.serving, transactions.participants.serving) == (True, True)
-        assert node.transactions is transactions
-        after = await report_of(node)
-        assert (after.transactions, after.degraded) == (before.transactions, before.degraded)
-    assert not transactions.coordinator.serving
-
-
 @slow
-async def test_transactions_after_a_late_first_use_are_durable_and_never_reuse_a_number(tmp_path):
+async def test_transactions_of_late_participants_are_durable_and_never_reuse_a_number(tmp_path):
     numbers = []
     for _ in range(2):
         async with new_node(tmp_path) as node:
-            assert not is_loaded(node)
             numbers.append((await node.transactions.coordinator.begin_transaction()).number)
     async with new_node(tmp_path) as node:
         node.register_participant("Purse", Purse())
@@ -221,68 +208,17 @@ async def test_transactions_after_a_late_first_use_are_durable_and_never_reuse_a
     assert identity.log_id == later.log_id
 
 
-async def test_concurrent_first_requests_and_uses_from_threads_share_one_open_feature():
-    statuses, homes, seen = [], [], []
+async def test_node_without_a_folder_serves_two_phase_commit_from_its_start_and_starts_no_thread():
+    threads = set(threading.enumerate())
     async with new_node() as node, Channel(node.address) as channel:
-
-        async def check():
-            answer = await TransactionServiceStub(channel).transaction_health_check(HealthCheckRequest())
-            statuses.append(answer.status)
-
-        async def get_homes():
-            homes.append((await HomesServiceStub(channel).get_homes(GetHomesRequest())).addresses)
-
-        def use():
-            transactions = node.transactions
-            anyio.from_thread.run(transactions.coordinator.begin_transaction)
-            seen.append(transactions)
-
-        async with anyio.create_task_group() as tasks:
-            for _ in range(3):
-                tasks.start_soon(check)
-                tasks.start_soon(get_homes)
-                tasks.start_soon(anyio.to_thread.run_sync, use)
-        assert statuses == [HealthCheckResponseStatus.SERVING] * 3
-        assert homes == [{str(node.node_id): node.address}] * 3
-        assert (seen, node.transactions.coordinator.under_way) == ([node.transactions] * 3, 3)
-
-
-@slow
-@pytest.mark.once
-@pytest.mark.parametrize(
-    "use", ["await asyncio.to_thread(use)", "loop.call_soon(use); await used.wait()"], ids=["thread", "callback"]
-)
-def test_first_use_outside_an_asyncio_task_opens_two_phase_commit(use):
-    program = f"""
-import asyncio, trio  # with trio comes sniffio, which finds asyncio only in a task
-from orbit_net.node import NodeConfig, OrbitNode
-
-async def main():
-    loop, used = asyncio.get_running_loop(), asyncio.Event()
-    async with OrbitNode(NodeConfig.load(node=dict(name="a", listen="127.0.0.1:0", data=":memory:"))) as node:
-        def use():
-            global coordinator
-            coordinator = node.transactions.coordinator
-            loop.call_soon_threadsafe(used.set)
-
-        {use}
-        await coordinator.begin_transaction()
-        print(coordinator.under_way)
-
-asyncio.run(main())
-"""
-    assert output_of(program) == ["1"]
-
-
-@pytest.mark.slow(all_loops=True)
-@pytest.mark.parametrize("service", ["transactions", "homes"])
-async def test_first_request_of_a_peer_loads_two_phase_commit(service):
-    async with new_node() as node, Channel(node.address) as channel:
-        if service == "homes":
-            await HomesServiceStub(channel).get_homes(GetHomesRequest())
-        else:
-            await TransactionServiceStub(channel).transaction_health_check(HealthCheckRequest())
-        assert node._standby._built.node.coordinator.serving
+        await node.wait_ready()
+        assert set(threading.enumerate()) <= threads
+        assert (node.transactions.coordinator.serving, node.transactions.participants.serving) == (True, True)
+        health = await TransactionServiceStub(channel).transaction_health_check(HealthCheckRequest())
+        assert health.status == HealthCheckResponseStatus.SERVING
+        homes = await HomesServiceStub(channel).get_homes(GetHomesRequest())
+        assert homes.addresses == {str(node.node_id): node.address}
+    assert not node.transactions.coordinator.serving
 
 
 @slow
@@ -301,10 +237,10 @@ async def test_participant_registered_while_the_node_opens_takes_part_in_transac
         monkeypatch.setattr(owner, name, wrapper)
 
     places = {
-        "opening": (node._standby, "open"),
+        "opening": (node._transactions, "open"),
         "locking": (RecordLog, "load"),
         "locked": (node.actors, "open"),
-        "listening": (node._standby, "start"),
+        "listening": (node._transactions, "start"),
     }
     register_before(*places[moment])
     async with node:
@@ -334,36 +270,6 @@ async def test_first_use_by_an_actor_during_a_drain_commits():
     assert balances == [(Stage.LEAVING, INITIAL + 5)]
 
 
-@pytest.mark.parametrize("delay", [0, 1, 2, 4, 8, 16, 32, None])
-async def test_first_use_while_or_after_the_node_closes_leaves_transactions_closed(delay):
-    node = await new_node().open()
-    async with anyio.create_task_group() as tasks:
-        tasks.start_soon(node.aclose)
-        if delay is not None:
-            await turns(delay)
-            assert node.transactions.node_id == node.node_id
-    with pytest.raises(ConfigurationError, match="not open"):
-        await node.transactions.coordinator.begin_transaction()
-    assert not node.transactions.sender.pool.running
-
-
-async def test_tasks_of_transactions_inherit_neither_the_context_nor_the_cancellation_of_the_first_user(monkeypatch):
-    variable, seen = ContextVar("variable"), []
-
-    async def record(self):
-        seen.append(variable.get())
-
-    monkeypatch.setattr("orbit_net._cluster.transactions.storage.journal.Journal.shorten", record)
-    variable.set("node")
-    async with new_node() as node:
-        variable.set("first user")
-        with anyio.CancelScope() as scope:
-            scope.cancel()
-            node.register_participant("Purse", Purse())
-        await deposit(node, 5)
-    assert seen == ["node", "node"]
-
-
 @pytest.mark.parametrize(
     "task",
     [
@@ -371,14 +277,13 @@ async def test_tasks_of_transactions_inherit_neither_the_context_nor_the_cancell
         "_rpc.client.pool.connection_pool.ConnectionPool._clean_up_periodically",
     ],
 )
-async def test_internal_error_in_transactions_that_opened_late_is_raised_from_the_block_of_the_node(monkeypatch, task):
+async def test_internal_error_in_transactions_is_raised_from_the_block_of_the_node(monkeypatch, task):
     async def fail(self):
         raise ZeroDivisionError
 
     async def run():
-        async with new_node() as node:
-            monkeypatch.setattr(f"orbit_net.{task}", fail)
-            assert node.transactions.coordinator.serving
+        monkeypatch.setattr(f"orbit_net.{task}", fail)
+        async with new_node():
             await anyio.sleep_forever()
 
     with pytest.raises(ZeroDivisionError):
@@ -387,7 +292,7 @@ async def test_internal_error_in_transactions_that_opened_late_is_raised_from_th
 
 
 @slow
-async def test_prepared_transaction_is_recovered_at_the_start_without_a_first_use(tmp_path):
+async def test_prepared_transaction_is_recovered_at_the_start(tmp_path):
     async with new_node(tmp_path) as node:
         node.register_participant("Purse", Purse())
         operations = [TransactionOperation("1", purse("ann"), "change", -10)]
@@ -397,7 +302,7 @@ async def test_prepared_transaction_is_recovered_at_the_start_without_a_first_us
 
 
 @slow
-async def test_commit_decision_is_recovered_at_the_start_without_a_first_use(tmp_path):
+async def test_commit_decision_is_recovered_at_the_start(tmp_path):
     async with new_node(tmp_path):
         pass
     with closing(DiskLog(tmp_path / "transactions" / "decisions")) as log:
@@ -408,31 +313,10 @@ async def test_commit_decision_is_recovered_at_the_start_without_a_first_use(tmp
 
 
 @slow
-async def test_record_of_homes_loads_two_phase_commit_at_the_start(tmp_path):
-    async with new_node(tmp_path) as node:
-        node.register_participant("Purse", Purse())
-        await until(lambda: node._standby.get().homes.core.record.homes)
-    async with new_node(tmp_path) as node:
-        assert is_loaded(node)
-
-
-@slow
 @pytest.mark.parametrize("name", LOGS)
-async def test_damaged_unused_log_fails_the_start_with_the_same_error_either_way(tmp_path, name):
+async def test_damaged_unused_log_fails_the_start(tmp_path, name):
     async with new_node(tmp_path):
         pass
     (tmp_path / name / "manifest").write_bytes(b"damaged")
-    lazy, eager, errors = new_node(tmp_path), new_node(tmp_path), []
-    eager.register_participant("Purse", Purse())
-    for node in (lazy, eager):
-        with pytest.raises(StorageError) as caught:
-            await node.open()
-        errors.append((type(caught.value), str(caught.value)))
-    assert errors[0] == errors[1]
-
-
-def test_transactions_can_be_patched_as_any_attribute():
-    node = new_node()
-    with mock.patch.object(node, "transactions") as fake:
-        assert node.transactions is fake
-    assert node.transactions.node_id == node.node_id
+    with pytest.raises(StorageError, match="manifest"):
+        await new_node(tmp_path).open()

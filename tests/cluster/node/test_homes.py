@@ -9,9 +9,9 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.directory import HomeDirectory
 from orbit_net._cluster.homes.encoding import view_to_proto
+from orbit_net._cluster.homes.record import Record
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.member_list import number_of
 from orbit_net._cluster.transactions.placement.custody import Custody
@@ -102,7 +102,7 @@ class Nodes:
         return [found[each] for each in purses]
 
     def stored_on(self, name):
-        return [each for each in PURSES if self[name]._standby.get().homes.cached_owner(each) == NodeId(name)]
+        return [each for each in PURSES if self[name]._transactions.homes.cached_owner(each) == NodeId(name)]
 
 
 RAFT = '[directory]\nkind = "raft"\nlease = 30\n[raft]\nelection_timeout = [0.5, 1.0]\n'
@@ -311,7 +311,7 @@ async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credent
         await nodes.fill("a")
         assert await nodes.cli("members remove @ b", "a") == 0
         monkeypatch.setattr("orbit_net._cluster.node.operator_service._is_local", lambda peer: False)
-        view = view_to_proto(nodes["b"]._standby.get().homes.core.view)
+        view = view_to_proto(nodes["b"]._transactions.homes.core.view)
         async with Channel(nodes.at["a"]) as channel:
             stub = HomesServiceStub(channel)
             for call in (
@@ -527,7 +527,7 @@ async def test_node_does_not_start_from_an_unfinished_restore(tmp_path):
 
 def test_2pc_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
     with monkeypatch.context() as patch, closing(RecordStore(tmp_path)) as store:
-        patch.setattr("orbit_net._cluster.home_record._FORMAT", 2)
+        patch.setattr("orbit_net._cluster.homes.record._FORMAT", 2)
         assert store.load() == Record(fresh=True)
     with closing(RecordStore(tmp_path)) as store, pytest.raises(StorageError, match="newer format"):
         store.load()

@@ -6,9 +6,9 @@ from itertools import permutations
 import pytest
 
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.core import MEMORY, HomesCore, merge_states, shards_of
 from orbit_net._cluster.homes.encoding import decode_states, encode_states, view_from_proto, view_to_proto
+from orbit_net._cluster.homes.record import Record
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import DecodeError, TransactionRefused
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey

@@ -561,13 +561,12 @@ async def test_configured_wait_holds_whatever_the_handler_reads_and_the_peers_do
         assert len(desk.results) == 1
 
 
-async def test_two_phase_commit_that_only_an_operator_has_loaded_does_not_change_the_drain(running):
+async def test_two_phase_commit_that_only_an_operator_has_used_does_not_change_the_drain(running):
     desk = Desk()
     async with running("a", "static", services=[desk]) as cluster:
         await start_call(cluster, desk, "Unary", 4)
         async with Channel(cluster.address("a")) as channel:
             await OperatorServiceStub(channel).list_transactions(ListTransactionsRequest())
-        assert cluster["a"]._standby._built is not None
         await cluster["a"].drain()
         assert desk.results == ["2 1"]
 

@@ -11,8 +11,8 @@ from secrets import randbits
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.etcd.fencing import decode_offset
-from orbit_net._cluster.home_record import Home, Record
 from orbit_net._cluster.homes.core import UNKNOWN, merge_states
+from orbit_net._cluster.homes.record import Home, Record
 from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.keyspace.core.commands import decode_request, encode_request
 from orbit_net._cluster.node.backup.actor_records import prepare_actors

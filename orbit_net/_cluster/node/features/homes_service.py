@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
+_EXPOSED: Final = "they may read, move and discard all transactional state"
 _POLL: Final = 0.01
 _QUIESCE: Final = 1.0
 """Seconds that running transactions get before a backup rejects their votes."""
@@ -71,6 +72,8 @@ class HomesService(HomesServiceBase):
         self, parts: NodeParts, operators: OperatorService, homes: HomeDirectory, transactions: TransactionNode
     ) -> None:
         security = parts.config.security
+        self.exposed = _EXPOSED if security is None else None
+        """The server's warning if unauthenticated peers can reach this service."""
         self._parts = parts
         self._homes = homes
         self._transactions = transactions

@@ -1,4 +1,4 @@
-"""The stored record of homes and its format. Every node writes one, without importing two-phase commit."""
+"""The stored record of homes and its format."""
 
 from __future__ import annotations
 
