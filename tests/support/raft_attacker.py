@@ -24,7 +24,7 @@ class Scene:
         """Return the state that an unauthenticated peer must not change."""
         found = []
         for member in self.cluster:
-            core = member.consensus._driver.core
+            core = member.consensus._node.driver.core
             log = core.log
             held = {entry.command for entry in log.slice(log.base + 1, log.last_index)}
             found.append((core.term, core.vote, core.leader, log.membership, log.commit, held, member.store.values))
@@ -61,7 +61,7 @@ async def attacked(security, **options):
         leader = await cluster.leader()
         await leader.kv.put("money", 100)
         await until(lambda: all(member.store.values == {"money": 100} for member in cluster))
-        await until(lambda: len({member.consensus._driver.core.log.commit for member in cluster}) == 1)
+        await until(lambda: len({member.consensus._node.driver.core.log.commit for member in cluster}) == 1)
         async with Channel(cluster["b"].address) as channel:
             scene = Scene(cluster, RaftConsensusStub(channel))
             yield scene

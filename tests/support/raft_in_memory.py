@@ -8,7 +8,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net import orbit_rs
-from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net.errors import NetworkError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import (
@@ -122,7 +122,7 @@ class ForwardingTransport(MessageTransport):
                 forwarder.receive(response)
 
         if self.cluster.connects(self.node, target):
-            internals_of(self.cluster.nodes[target]).receive_forwarded(request, reply)
+            node_of(self.cluster.nodes[target]).receive_forwarded(request, reply)
 
 
 class CallTransport:

@@ -25,7 +25,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.raft.core.log import EntryId
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.server import current_call
 from orbit_net.status import Status
 
@@ -33,8 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.client import OutgoingCall
-    from orbit_net.raft import RaftConsensus
 
 COMMIT: Final = "orbit-commit"
 """The metadata key that requests a notice, and the key of the notice in the trailers."""
@@ -43,8 +42,8 @@ COMMIT: Final = "orbit-commit"
 class CommitNotices:
     """Sends commit notices on the leader, and receives them on a follower."""
 
-    def __init__(self, consensus: RaftConsensus, members: MemberList) -> None:
-        self._consensus = consensus
+    def __init__(self, raft: RaftNode, members: MemberList) -> None:
+        self._raft = raft
         self._members = members
 
     def attach(self) -> bool:
@@ -57,7 +56,7 @@ class CommitNotices:
         return True
 
     def _notice(self) -> str | None:
-        entry = internals_of(self._consensus).last_applied()
+        entry = self._raft.last_applied()
         return None if entry is None else f"{self._cluster_id()}:{entry.term}:{entry.index}"
 
     async def receive(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
@@ -76,11 +75,11 @@ class CommitNotices:
             return
         # A node of another cluster may have taken over the leader's address.
         if cluster_id == self._cluster_id():
-            internals_of(self._consensus).started().learn_commit(EntryId(index, term))
+            self._raft.started().learn_commit(EntryId(index, term))
 
     def _is_from_leader(self, call: OutgoingCall) -> bool:
         """Authenticate the server as Raft's own connections do: a false notice could commit an uncommitted entry."""
-        security, leader = self._consensus.recognition.security, internals_of(self._consensus).last_leader()
+        security, leader = self._raft.recognition.security, self._raft.last_leader()
         if leader is None or call.peer is None:
             return False
         return security is None or security.accepts(call.peer, leader)
@@ -89,4 +88,4 @@ class CommitNotices:
         return self._members.header(0).cluster_id
 
     def __repr__(self) -> str:
-        return f"<CommitNotices of {self._consensus.node_id}>"
+        return f"<CommitNotices of {self._raft.node_id}>"

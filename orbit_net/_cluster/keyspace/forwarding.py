@@ -22,8 +22,6 @@ from orbit_net._cluster.keyspace.commit_notice import COMMIT
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT, TOO_LARGE
 from orbit_net._cluster.keyspace.member_list import number_of
-from orbit_net._cluster.raft.consensus import propose_as_leader, read_as_leader
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.client import CallOptions
 from orbit_net.errors import (
     ConfigurationError,
@@ -50,11 +48,11 @@ if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.core.commands import KeyspaceRequest
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
     from orbit_net._cluster.keyspace.member_list import MemberList
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net.client import Channel
     from orbit_net.model import NodeId
     from orbit_net.proto.etcdserverpb import ResponseHeader
-    from orbit_net.raft import RaftConsensus
 
 
 Answer = TypeVar("Answer")
@@ -83,18 +81,18 @@ class LeaderRoute(Openable):
 
     def __init__(
         self,
-        consensus: RaftConsensus,
+        raft: RaftNode,
         keyspace: Keyspace,
         members: MemberList,
         factory: ChannelFactory,
         notices: CommitNotices,
     ) -> None:
         self._keyspace = keyspace
-        self._consensus = consensus
+        self._raft = raft
         self._members = members
         self._channels = CallChannels(factory)
         self._notices = notices
-        self._metadata = {SENT_ON: str(consensus.node_id), COMMIT: "1"}
+        self._metadata = {SENT_ON: str(raft.node_id), COMMIT: "1"}
         self._is_open = False
         self._unusable: dict[NodeId, str] = {}
         """The current address of each member that has moved, but serves this node only at its configured one."""
@@ -133,11 +131,11 @@ class LeaderRoute(Openable):
     ) -> Answer:
         """Replicate a write request. ``there(channel, options)`` forwards it if this node is not the leader."""
         command = encode_request(request)
-        if len(command.value) + _QUOTES > self._consensus.config.core.max_bytes:
+        if len(command.value) + _QUOTES > self._raft.config.core.max_bytes:
             raise GRPCError(*TOO_LARGE)
 
         async def here() -> Answer:
-            applied = await propose_as_leader(self._consensus, command)
+            applied = await self._raft.propose(command, forward=False)
             answer: Answer = self._members.sign(applied.result)
             return answer
 
@@ -153,7 +151,7 @@ class LeaderRoute(Openable):
         """Run a linearizable read on the leader."""
 
         async def here() -> Answer:
-            await read_as_leader(self._consensus)
+            await self._raft.read_index(forward=False)
             await self.wait_consistent()
             return self._members.sign(read())
 
@@ -166,7 +164,7 @@ class LeaderRoute(Openable):
 
     async def _wait(self, condition: Callable[[], bool], timeout: Timeout = None) -> None:
         if not condition():
-            await internals_of(self._consensus).wait_until(condition, timeout)
+            await self._raft.wait_until(condition, timeout)
 
     async def _lead_and_apply(
         self, here: Callable[[], Awaitable[Answer]], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
@@ -175,7 +173,7 @@ class LeaderRoute(Openable):
         answer = await self._route(here, there, None)
         # The member that has forwarded the request waits for the commit index.
         if _is_forwarded() and not self._notices.attach():
-            internals_of(self._consensus).started().announce_commit()
+            self._raft.started().announce_commit()
         revision = _header(answer).revision
         await self._wait(lambda: self._keyspace.revision >= revision)
         return answer
@@ -202,10 +200,10 @@ class LeaderRoute(Openable):
         there: Callable[[Channel, CallOptions], Awaitable[Answer]],
         timeout: Timeout,
     ) -> Answer:
-        deadline = anyio.current_time() + self._consensus.config.limit(timeout)
+        deadline = anyio.current_time() + self._raft.config.limit(timeout)
         while True:
             try:
-                if self._consensus.is_leader():
+                if self._raft.is_leader():
                     return await here()
                 return await self._forward(there, deadline)
             except (NotLeader, ProposalDropped) as error:
@@ -216,12 +214,12 @@ class LeaderRoute(Openable):
     async def _forward(self, there: Callable[[Channel, CallOptions], Awaitable[Answer]], deadline: float) -> Answer:
         if _is_forwarded():
             raise NotLeader
-        known = internals_of(self._consensus).last_leader()
+        known = self._raft.last_leader()
         try:
-            leader = known or await self._consensus.wait_leader(deadline - anyio.current_time())
+            leader = known or await self._raft.wait_leader(deadline - anyio.current_time())
         except OutcomeUnknown as error:
             raise GRPCError(*NO_LEADER) from error
-        if leader == self._consensus.node_id:
+        if leader == self._raft.node_id:
             raise NotLeader(str(leader))
         return await self._send(leader, there, deadline - anyio.current_time())
 
@@ -269,24 +267,24 @@ class LeaderRoute(Openable):
         self, request: Callable[[Channel, CallOptions], Awaitable[Answer]], timeout: float
     ) -> Answer:
         """Send a request of this node to the leader, with the errors that its client would get from this member."""
-        leader = internals_of(self._consensus).last_leader()
-        if leader is None or leader == self._consensus.node_id or not self._is_open:
+        leader = self._raft.last_leader()
+        if leader is None or leader == self._raft.node_id or not self._is_open:
             raise NotLeader
         try:
-            return await self._send(leader, request, min(timeout, self._consensus.config.limit(None)))
+            return await self._send(leader, request, min(timeout, self._raft.config.limit(None)))
         except GRPCError as error:
             raise RpcError(error.status, error.message, error.details) from error
 
     async def wait_applied(self, revision: int, timeout: float) -> bool:
         """Wait until this member has applied a revision. Return False after ``timeout`` seconds, or if it stops."""
-        limit = min(timeout, self._consensus.config.limit(None))
+        limit = min(timeout, self._raft.config.limit(None))
         if limit > 0:
             with suppress(RaftError, OutcomeUnknown):
                 await self._wait(lambda: self._keyspace.revision >= revision, limit)
         return self._keyspace.revision >= revision
 
     def __repr__(self) -> str:
-        return f"<LeaderRoute of {self._consensus.node_id}, {self._channels!r}>"
+        return f"<LeaderRoute of {self._raft.node_id}, {self._channels!r}>"
 
 
 def _header(answer: Any) -> ResponseHeader:

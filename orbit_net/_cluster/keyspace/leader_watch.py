@@ -10,12 +10,11 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.keyspace.core.errors import NO_LEADER, STOPPED
-from orbit_net._cluster.raft.internals import internals_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit_net.raft import RaftConsensus
+    from orbit_net._cluster.raft.node import RaftNode
 
 
 _TIMEOUTS = 3
@@ -25,19 +24,19 @@ _TIMEOUTS = 3
 class LeaderWatch:
     """Calls ``update()`` whenever the node gains or loses a leader, between :meth:`start` and :meth:`stop`."""
 
-    def __init__(self, consensus: RaftConsensus, update: Callable[[], None]) -> None:
-        self._consensus = consensus
+    def __init__(self, raft: RaftNode, update: Callable[[], None]) -> None:
+        self._raft = raft
         self._update = update
         self._changed = Signal()
 
     def start(self) -> None:
         """Start following the leader."""
-        internals_of(self._consensus).leader_listeners.append(self._notify)
+        self._raft.leader_listeners.append(self._notify)
 
     def stop(self) -> None:
         """Stop following the leader. Idempotent."""
         with suppress(ValueError):
-            internals_of(self._consensus).leader_listeners.remove(self._notify)
+            self._raft.leader_listeners.remove(self._notify)
 
     def _notify(self) -> None:
         self._update()
@@ -45,20 +44,20 @@ class LeaderWatch:
 
     async def until_lost(self) -> None:
         """Wait until there has been no leader for three election timeouts, then raise etcd's "no leader" error."""
-        timeout = _TIMEOUTS * self._consensus.config.election_timeout[1]
+        timeout = _TIMEOUTS * self._raft.config.election_timeout[1]
         while True:
-            while internals_of(self._consensus).last_leader() is not None:
+            while self._raft.last_leader() is not None:
                 await self._changed.wait()
             with anyio.move_on_after(timeout):
-                while internals_of(self._consensus).last_leader() is None:
+                while self._raft.last_leader() is None:
                     await self._changed.wait()
                 continue
             raise GRPCError(*NO_LEADER)
 
     async def until_stopped(self) -> None:
         """Wait until Raft has stopped on this node, and raise :class:`GRPCError` or the cause."""
-        await self._consensus.wait_stopped()
+        await self._raft.wait_stopped()
         raise GRPCError(*STOPPED)
 
     def __repr__(self) -> str:
-        return f"<LeaderWatch of {self._consensus.node_id}: {self._consensus.get_leader()}>"
+        return f"<LeaderWatch of {self._raft.node_id}: {self._raft.get_leader()}>"

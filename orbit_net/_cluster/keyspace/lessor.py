@@ -12,13 +12,12 @@ from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.keyspace.core.commands import encode_request
 from orbit_net._cluster.keyspace.core.lease_clock import LeaseClock
-from orbit_net._cluster.raft.consensus import propose_as_leader, read_as_leader
 from orbit_net.errors import NotLeader, OrbitError
 from orbit_net.proto.etcdserverpb import LeaseRevokeRequest
 
 if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.core.keyspace import Keyspace
-    from orbit_net.raft import RaftConsensus
+    from orbit_net._cluster.raft.node import RaftNode
 
 
 _CONCURRENT_REVOCATIONS: Final = 100
@@ -34,8 +33,8 @@ class Lessor:
     shorter.
     """
 
-    def __init__(self, consensus: RaftConsensus, keyspace: Keyspace) -> None:
-        self._consensus = consensus
+    def __init__(self, raft: RaftNode, keyspace: Keyspace) -> None:
+        self._raft = raft
         self._keyspace = keyspace
         self._clock = LeaseClock()
         self._term: int | None = None  # the term in which the clock was started
@@ -59,12 +58,12 @@ class Lessor:
 
     def _leads(self) -> bool:
         """Return whether this node is the leader, and restart the clock if its term is new."""
-        if not self._consensus.is_leader():
+        if not self._raft.is_leader():
             if self._term is not None:
                 self._term, self._clock = None, LeaseClock()
             return False
         # Between two terms of this node, another leader may have renewed leases.
-        term = self._consensus.get_current_term()
+        term = self._raft.get_current_term()
         if term != self._term:
             now = anyio.current_time()
             leases = self._keyspace.leases.seconds.items()
@@ -75,7 +74,7 @@ class Lessor:
         """Renew a lease and return its TTL, or 0 if it does not exist. Raises like ``read_index``."""
         # Count from before the quorum check, so that any newer leader's clock starts later.
         asked = anyio.current_time()
-        await read_as_leader(self._consensus)
+        await self._raft.read_index(forward=False)
         if not await self._is_alive(lease):
             return 0
         seconds = self._keyspace.leases.seconds[lease]
@@ -84,7 +83,7 @@ class Lessor:
 
     async def remaining(self, lease: int) -> int | None:
         """Return a lease's remaining seconds, or None if it does not exist. Raises like ``read_index``."""
-        await read_as_leader(self._consensus)
+        await self._raft.read_index(forward=False)
         if not await self._is_alive(lease):
             return None
         return int(self._clock.remaining(lease, anyio.current_time()))
@@ -122,7 +121,7 @@ class Lessor:
 
     async def _revoke(self, lease: int) -> None:
         try:
-            await propose_as_leader(self._consensus, encode_request(LeaseRevokeRequest(id=lease)))
+            await self._raft.propose(encode_request(LeaseRevokeRequest(id=lease)), forward=False)
         except GRPCError:
             return  # already revoked
 

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, TypeVar
 from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net._cluster.raft.sending.grpc_transport import address_tables
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
     from typing import Any
 
-    from orbit_net.raft import RaftConsensus
+    from orbit_net._cluster.raft.node import RaftNode
 
 
 Answer = TypeVar("Answer", bound="Any")
@@ -42,16 +41,16 @@ def _hash(text: str) -> int:
 
 
 class MemberList:
-    """The members of the cluster of ``consensus`` and their client addresses.
+    """The members of the cluster of ``raft`` and their client addresses.
 
     ``addresses`` are the configured client addresses. A node that has not joined yet lists only itself. ``scheme`` is
     the URL scheme, "http" or "https".
     """
 
-    def __init__(self, consensus: RaftConsensus, addresses: Mapping[NodeId, str], scheme: str) -> None:
-        self._consensus = consensus
+    def __init__(self, raft: RaftNode, addresses: Mapping[NodeId, str], scheme: str) -> None:
+        self._raft = raft
         self.addresses = dict(addresses)
-        self.number = number_of(consensus.node_id)
+        self.number = number_of(raft.node_id)
         """This node's member ID."""
         self._cluster = 0
         self._scheme = scheme
@@ -59,13 +58,13 @@ class MemberList:
     def header(self, revision: int) -> ResponseHeader:
         """Return this node's response header. Raises :class:`GRPCError` before Raft has started."""
         try:
-            term = self._consensus.get_current_term()
+            term = self._raft.get_current_term()
         except ConfigurationError as error:
             raise GRPCError(*NOT_STARTED) from error
         if not self._cluster:
-            number = self._consensus.status().membership.cluster
+            number = self._raft.status().membership.cluster
             # Raft takes its cluster ID as evidence of membership, so the clients of a secured cluster must not see it.
-            self._cluster = _hash(str(number)) if number and self._consensus.recognition.security else number
+            self._cluster = _hash(str(number)) if number and self._raft.recognition.security else number
         return ResponseHeader(cluster_id=self._cluster, member_id=self.number, revision=revision, raft_term=term)
 
     def sign(self, answer: Answer) -> Answer:
@@ -75,7 +74,7 @@ class MemberList:
 
     def is_same_cluster(self, header: ResponseHeader) -> bool:
         """Return whether a response comes from a node with this cluster's log."""
-        number = self._consensus.status().membership.cluster
+        number = self._raft.status().membership.cluster
         return header.cluster_id in (number, _hash(str(number)))
 
     def address(self, node: NodeId) -> str | None:
@@ -83,8 +82,8 @@ class MemberList:
         name = str(node)
         configured = self.addresses.get(node)
         if not configured:
-            return dict(self._consensus.status().membership.addresses).get(name)
-        first, current = address_tables(internals_of(self._consensus).transport)
+            return dict(self._raft.status().membership.addresses).get(name)
+        first, current = address_tables(self._raft.transport)
         if name in first and first[name] != current[name] and self._url(first[name]) == self._url(configured):
             return current[name]
         return configured
@@ -96,7 +95,7 @@ class MemberList:
 
     def find_former(self, number: int) -> NodeId | None:
         """Return the node with a member ID among all for which this node has had an address, or None."""
-        names, _ = address_tables(internals_of(self._consensus).transport)
+        names, _ = address_tables(self._raft.transport)
         nodes = [*self.addresses, *map(NodeId.parse, names)]
         return next((node for node in nodes if number_of(node) == number), None)
 
@@ -105,12 +104,12 @@ class MemberList:
         return next((node for node in self._nodes() if number_of(node) == number), None)
 
     def _nodes(self) -> list[NodeId]:
-        names = self._consensus.status().membership.members or {str(self._consensus.node_id)}
+        names = self._raft.status().membership.members or {str(self._raft.node_id)}
         return [NodeId.parse(name) for name in sorted(names)]
 
     def describe(self, confirmed: Collection[NodeId] = ()) -> list[Member]:
         """Return all members, sorted by their names. Those in ``confirmed`` keep their configured client address."""
-        membership = self._consensus.status().membership
+        membership = self._raft.status().membership
         addresses = dict(membership.addresses)
         members = []
         for node in self._nodes():
@@ -128,4 +127,4 @@ class MemberList:
         return target if "://" in target or target.startswith("unix:") else f"{self._scheme}://{target}"
 
     def __repr__(self) -> str:
-        return f"<MemberList of {self._consensus.node_id}: {', '.join(map(str, self._nodes()))}>"
+        return f"<MemberList of {self._raft.node_id}: {', '.join(map(str, self._nodes()))}>"

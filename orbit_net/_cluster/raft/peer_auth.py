@@ -120,7 +120,7 @@ class PeerAuthenticator:
         core = self._driver.core
         if self.security is None or name == core.leader or name in self.members:
             return True
-        return not (core.role is Role.LEADER or (core.leader is not None and self._driver.core_internals.timer.recent))
+        return not (core.role is Role.LEADER or (core.leader is not None and core.timer.recent))
 
     def relation(self, name: str, number: int) -> Relation:
         """Classify a peer by its name and the cluster ID that it presents (0 for none)."""

@@ -12,10 +12,9 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.auth.cluster_security import tls_of
 from orbit_net._cluster.model.frozen import replacer
-from orbit_net._cluster.raft.consensus import RaftConsensus
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net._cluster.raft.convert import (
     append_from_proto,
     append_response_to_proto,
@@ -32,7 +31,6 @@ from orbit_net._cluster.raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net._cluster.raft.sending.routing import ReplyQueue
 from orbit_net._rpc.server.call import end_last
 from orbit_net._rpc.server.own_server import require_own_server
@@ -45,6 +43,8 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskStatus
 
+    from orbit_net._cluster.raft.consensus import RaftConsensus
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.client import TransportConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.net import TlsConfig
@@ -79,8 +79,7 @@ class RaftService(RaftConsensusBase):
     """
 
     def __init__(self, consensus: RaftConsensus) -> None:
-        _check_consensus(consensus)
-        self._consensus = consensus
+        self._raft = node_of(consensus)
         self._recognition = consensus.recognition
         self._node = str(consensus.node_id)
         self._cluster_tls = self._recognition.security and self._recognition.security.tls
@@ -101,7 +100,7 @@ class RaftService(RaftConsensusBase):
     async def request_vote(self, request: VoteRequestProto) -> VoteResponseProto:
         """Handle a RequestVote call."""
         message = self._decode(vote_from_proto, request)
-        answer = await self._consensus.ask(self._recognition.check(current_call(), message) or message)
+        answer = await self._raft.ask(self._recognition.check(current_call(), message) or message)
         assert isinstance(answer, VoteResponse)
         return vote_response_to_proto(answer)
 
@@ -111,7 +110,7 @@ class RaftService(RaftConsensusBase):
         # An Orbit-RS leader sends no entries, no commit index and no heartbeat round number.
         if not (message.entries or message.leader_commit or message.context):
             message = _with_keeps_log(message, False)
-        answer = await self._consensus.ask(self._recognition.check(current_call(), message) or message)
+        answer = await self._raft.ask(self._recognition.check(current_call(), message) or message)
         assert isinstance(answer, AppendEntriesResponse)
         return append_response_to_proto(answer)
 
@@ -144,7 +143,7 @@ class RaftService(RaftConsensusBase):
                             raise DecodeError(f"the Raft stream of {sender} carries a message from {message.sender}")
                         substitute = self._recognition.check(stream, message)
                         if substitute is not None:
-                            replies.put(await self._consensus.ask(substitute))
+                            replies.put(await self._raft.ask(substitute))
                             continue
                         sender = message.sender
                     else:
@@ -153,8 +152,8 @@ class RaftService(RaftConsensusBase):
                     # that we opened.
                     if asking is None and isinstance(message, _REQUESTS):
                         asking = message.sender
-                        self._consensus.replies.attach(asking, replies)
-                    self._consensus.receive(message)
+                        self._raft.replies.attach(asking, replies)
+                    self._raft.receive(message)
                     if stream.message_size > _LARGE:
                         await checkpoint()
                 # The peer has half-closed. It opens a new stream when it has more to send.
@@ -167,7 +166,7 @@ class RaftService(RaftConsensusBase):
             refusal = errors.exceptions[0]
         finally:
             if asking is not None:
-                self._consensus.replies.detach(asking, replies)
+                self._raft.replies.detach(asking, replies)
         if refusal is not None:
             raise refusal
 
@@ -176,7 +175,7 @@ class RaftService(RaftConsensusBase):
     ) -> None:
         request = forward_from_proto(proto, self._node)
         self._recognition.check(stream, request)
-        internals_of(self._consensus).receive_forwarded(request, replies.put)
+        self._raft.receive_forwarded(request, replies.put)
         if stream.message_size > _LARGE:
             await checkpoint()
 
@@ -188,13 +187,13 @@ class RaftService(RaftConsensusBase):
             raise GRPCError(Status.INVALID_ARGUMENT, "the snapshot stream has no header chunk")
         message = self._decode(snapshot_from_proto, head)
         self._recognition.check(current_call(), message)
-        consensus = self._consensus
-        with consensus.snapshots.turn():
+        raft = self._raft
+        with raft.snapshots.turn():
             # A snapshot from a stale term is rejected whatever it contains, so stop reading it.
-            wanted = partial(_is_current, consensus, message.term)
-            data = await consensus.snapshots.take(head, requests, wanted)
+            wanted = partial(_is_current, raft, message.term)
+            data = await raft.snapshots.take(head, requests, wanted)
             snapshot = replace(message.snapshot, data=data)
-            answer = await consensus.ask(replace(message, snapshot=snapshot), size=data.size)
+            answer = await raft.ask(replace(message, snapshot=snapshot), size=data.size)
         assert isinstance(answer, AppendEntriesResponse)
         return append_response_to_proto(answer)
 
@@ -204,13 +203,8 @@ _EXPOSED: Final = (
 )
 
 
-def _is_current(consensus: RaftConsensus, term: int) -> bool:
-    return consensus.get_current_term() <= term
-
-
-def _check_consensus(consensus: object) -> None:
-    if not hasattr(consensus, "recognition"):
-        raise invalid_argument("consensus", consensus, "a RaftConsensus", secret=True)
+def _is_current(raft: RaftNode, term: int) -> bool:
+    return raft.get_current_term() <= term
 
 
 async def start_raft_server(
@@ -245,7 +239,7 @@ async def start_raft_server(
         StorageError: The node's storage failed.
         RaftError: The node stopped for another cause; see :meth:`RaftConsensus.wait_stopped`.
     """
-    _check_consensus(consensus)
+    raft = node_of(consensus)
     if config is not None:
         if settings is not None:
             raise ConfigurationError(
@@ -258,7 +252,5 @@ async def start_raft_server(
     server = Server(
         [RaftService(consensus), *services], settings=settings, tls=tls_of(security, tls), interceptors=interceptors
     )
-    node: object = consensus  # a test may pass a stand-in
-    background = [internals_of(node).wait_failed] if isinstance(node, RaftConsensus) else []
     async with server:
-        await server.serve(address, background=background, task_status=task_status)
+        await server.serve(address, background=[raft.wait_failed], task_status=task_status)

@@ -108,7 +108,7 @@ async def test_response_that_overtakes_its_entry_waits_only_for_the_entry(monkey
             done.set()
 
         with monkeypatch.context() as patch:
-            patch.setattr(cluster["b"].consensus, "receive", held.append)
+            patch.setattr(cluster["b"].consensus._node, "receive", held.append)
             tasks.start_soon(write)
             await anyio.sleep(0.001)
         assert not done.is_set()
@@ -201,7 +201,7 @@ async def test_applied_commit_is_neither_repeated_nor_reported_as_failed(monkeyp
             if fault == "member lags":
                 cluster.wires.cut.add("default:b")
             else:
-                monkeypatch.setattr(cluster["a"].consensus, "propose", lose_response)
+                monkeypatch.setattr(cluster["a"].consensus._node, "propose", lose_response)
             assert list(await store.commit([Write("actor", 0, 1, b"{}")])) == [before + 1]
             assert (await store.load("actor")).version == before + 1
 

@@ -195,7 +195,7 @@ async def test_watch_misses_no_revision_when_its_member_installs_a_snapshot():
 def compact_logs(cluster):
     """Have the nodes that lead or may lead keep nothing of their logs but a snapshot."""
     for name in "ab":
-        driver = cluster[name].consensus._driver
+        driver = cluster[name].consensus._node.driver
         log = driver.core.log
         data = tuple(cluster[name].keyspace.snapshot_pieces())
         snapshot = replace(

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_net._cluster.node.features.raft_probe import CatchUp, LeaderLog
 from orbit_net._cluster.node.peer_probe import get_progress
-from orbit_net._cluster.raft.internals import Position
+from orbit_net._cluster.raft.node import Position
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
 from orbit_net.health import ServingStatus
@@ -125,7 +125,7 @@ class Nodes(dict):
         node = self[name] = OrbitNode(replace(config, **self._options))
         self._stack.push_async_callback(node.aclose)
         await node.open()
-        core = node.raft._driver.core
+        core = node.raft._node.driver.core
         step = core.step
 
         def filtered(message):
@@ -227,10 +227,10 @@ async def test_new_member_is_not_reported_as_removed_before_it_is_added_or_while
         await until(lambda: "waits to be added" in caplog.text)
         await nodes.leader().raft.add_node(node.node_id, node.address, learner=True)
         await node.wait_ready()
-        feature, status = node._parts.features[0], node.raft.status
+        feature, status = node._parts.features[0], node.raft._node.status
         assert (await operate(node, "get_report", GetReportRequest())).serves
         with monkeypatch.context() as patch:  # its log ends before the entry that adds it
-            patch.setattr(node.raft, "status", lambda: replace(status(), membership=before))
+            patch.setattr(feature.raft, "status", lambda: replace(status(), membership=before))
             assert await feature._is_member() is not False
         assert "removed" not in caplog.text
 

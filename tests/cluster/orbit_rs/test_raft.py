@@ -135,7 +135,7 @@ async def test_raft_nodes_elect_and_commit_over_unary_rpcs_without_the_streaming
     monkeypatch.setattr(RaftService, "exchange", RaftConsensusBase.exchange)
     async with running("abc") as cluster:
         node = cluster["a"]
-        node.consensus._driver.core._campaign()
+        node.consensus._node.driver.core._campaign()
         await until(node.consensus.is_leader)
         await node.kv.put("k", 1)
         assert all(peer.legacy for peer in node.transport._peers.values())

@@ -140,7 +140,7 @@ async def test_node_stops_when_its_members_have_another_cluster_id(entries, secu
         before = storage.load().entries
         old = (await cluster.start("a", "abc", storage=storage, security=security)).consensus
         await until(lambda: old.recognition.refused)
-        old._driver.core._campaign()
+        old._node.driver.core._campaign()
         with pytest.raises(RaftError, match="cluster ID mismatch: the members default:b, default:c belong to another"):
             await old.wait_stopped()
         assert storage.load().entries == before
@@ -174,9 +174,9 @@ async def test_empty_nodes_join_the_surviving_member_instead_of_bootstrapping(ca
     async with running("") as cluster:
         survivor = await cluster.start("a", "abc", storage=stored(FOUNDED, None))
         empty = [(await cluster.start(name, "abc")).consensus for name in "bc"]
-        core = empty[0]._driver.core
+        core = empty[0]._node.driver.core
         for _ in range(20 * core.config.election_ticks):
-            core._timer.tick(leads=False)
+            core.timer.tick(leads=False)
         await until(lambda: "does not found a cluster, because default:a has one" in caplog.text)
         stand(survivor.consensus)
         with anyio.fail_after(30):

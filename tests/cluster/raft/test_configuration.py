@@ -17,6 +17,7 @@ from orbit_net.raft import (
     GrpcRaftTransport,
     HardState,
     KeyValueStore,
+    MemoryStorage,
     RaftConsensus,
     RaftService,
     ReplicatedKeyValue,
@@ -101,7 +102,7 @@ async def test_raft_server_drains_and_raises_the_error_of_the_storage(socket_fol
                 await raft.propose(UserCommand(1))
             with anyio.fail_after(1):
                 assert [update.status.name async for update in watch] == ["NOT_SERVING"]
-        assert await eventually(lambda: errors, 5) == [raised.value]
+        assert await eventually(lambda: errors, 5) == [raised.value.__cause__]
 
 
 @sockets
@@ -278,8 +279,8 @@ class Wrapper(Ledger):
 
 @pytest.mark.parametrize(
     ("machine", "value", "count"),
-    [(Wrapper, 1, 0), (lambda store: KeyValueStore(), 1, 1), (lambda store: Wrapper(KeyValueStore()), None, 1)],
-    ids=["wrapped", "another store", "another store, wrapped"],
+    [(Wrapper, 1, 0), (lambda store: Wrapper(KeyValueStore()), None, 1)],
+    ids=["wrapped", "another store, wrapped"],
 )
 async def test_key_value_client_warns_of_a_store_that_gets_no_commands(machine, value, count, caplog):
     store = KeyValueStore()
@@ -289,6 +290,19 @@ async def test_key_value_client_warns_of_a_store_that_gets_no_commands(machine, 
         await values.put("k", 1)
         assert await values.get("k") == value
     assert ["ReplicatedKeyValue" in text for text in warnings_of(caplog)] == [True] * count
+
+
+async def test_key_value_client_refuses_another_store_than_that_of_its_node():
+    consensus = RaftConsensus(A, [A], state_machine=KeyValueStore())
+    with pytest.raises(ConfigurationError, match="pass that store as state_machine="):
+        ReplicatedKeyValue(consensus, KeyValueStore())
+
+
+async def test_storage_without_the_attribute_snapshot_is_refused():
+    storage = MemoryStorage()
+    del storage.snapshot
+    with pytest.raises(ConfigurationError, match="MemoryStorage is not a Storage: its attribute snapshot"):
+        RaftConsensus(A, [A], storage=storage)
 
 
 async def test_not_leader_names_the_leader_as_text_and_as_a_node_id():

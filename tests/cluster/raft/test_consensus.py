@@ -110,10 +110,10 @@ async def test_node_added_after_log_compaction_catches_up_from_a_snapshot():
         leader = await cluster.leader()
         for number in range(50):
             await leader.kv.put(str(number), "x" * 20_000)
-        await until(lambda: leader.consensus._driver.core.log.base > 0)
+        await until(lambda: leader.consensus._node.driver.core.log.base > 0)
         joiner = await cluster.start("c", config=config)
         index = await leader.consensus.add_node(NodeId("c"), joiner.address)
-        assert joiner.consensus._driver.core.log.snapshot.index >= 20
+        assert joiner.consensus._node.driver.core.log.snapshot.index >= 20
         await until(lambda: joiner.store.values == leader.store.values)
         assert index < leader.consensus.status().last_index
         assert leader.consensus.get_cluster_nodes() == [NodeId("a"), NodeId("b"), NodeId("c")]
@@ -210,8 +210,8 @@ async def test_raft_events_arrive_in_order_even_if_the_handler_raises():
         leader = await cluster.leader()
         await until(lambda: len(listener.told) == 2)
         assert listener.told == [("term", 1), ("elected", "a", 1)]
-        leader.consensus._driver.core._become_follower(2, None)
-        leader.consensus._on_turn()
+        leader.consensus._node.driver.core._become_follower(2, None)
+        leader.consensus._node._on_turn()
         await until(lambda: len(listener.told) >= 4)
         assert listener.told[2:4] == [("lost", "a", 1), ("term", 2)]
 
@@ -270,7 +270,7 @@ async def test_proposal_without_a_quorum_times_out_with_outcome_unknown():
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
         other = next(m for m in cluster if m is not leader)
-        other.consensus._driver._scope.cancel()
+        other.consensus._node.driver._scope.cancel()
         with pytest.raises(OutcomeUnknown):
             await leader.consensus.propose(UserCommand("x"), timeout=0.05)
 
@@ -433,10 +433,10 @@ async def test_empty_node_reports_itself_as_catching_up_until_it_has_the_log():
     async with running("") as cluster:
         for name in "ab":
             await cluster.start(name, "abc")
-        assert cluster["a"].consensus.newcomers == {"default:a"}
+        assert cluster["a"].consensus.catching_up == {"default:a"}
         leader = await cluster.leader()
         await leader.kv.put("colour", "green")
-        assert not any(member.consensus.newcomers for member in cluster)
+        assert not any(member.consensus.catching_up for member in cluster)
         late = await cluster.start("c", "abc")
-        await until(lambda: not late.consensus.newcomers)
+        await until(lambda: not late.consensus.catching_up)
         assert late.consensus.get_current_term() == leader.consensus.get_current_term()

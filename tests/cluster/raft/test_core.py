@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import EntryId, RaftLog, commit_matching
 from orbit_net._cluster.raft.core.raft import RaftCore
 from orbit_net._cluster.raft.core.rejected_messages import FURTHEST, HIGHEST
@@ -510,7 +509,7 @@ def test_learner_replicates_but_neither_counts_for_quorum_nor_campaigns():
     for _ in range(50):
         net["l"].tick()
     assert net["l"].role is Role.FOLLOWER
-    assert (net["l"].leader, internals_of(net["l"]).last_leader()) == (None, "a")
+    assert (net["l"].leader, net["l"].last_leader()) == (None, "a")
 
 
 def test_added_voter_counts_for_quorum_as_soon_as_the_entry_is_appended():
@@ -1078,12 +1077,12 @@ def test_only_a_leader_begins_a_round_of_heartbeats():
     net = Net(3)
     core = net.elect("a")
     before = core.progress["b"].acked
-    internals_of(core).begin_round()
+    core.begin_round()
     net.settle()
     assert core.progress["b"].acked > before
-    internals_of(core).step_down()
+    core.step_down()
     net.settle()
-    internals_of(core).begin_round()
+    core.begin_round()
     assert (core.role, core.has_ready) == (Role.FOLLOWER, False)
 
 
@@ -1314,7 +1313,7 @@ def test_leadership_transfer_is_announced_to_all_followers():
     core.transfer_leadership("b")
     net.settle()
     assert {(order.target, order.successor) for order in net.sent(TimeoutNow)} == {("b", "b"), ("c", "b")}
-    assert "to b after term 1" in repr(net["c"]._transfer)
+    assert "to b after term 1" in repr(net["c"].transfer)
     assert net.leader() is net["b"]
 
 
@@ -1489,7 +1488,7 @@ def test_missed_ticks_bring_a_heartbeat_but_no_election():
     net.elect()
     net.log.clear()
     for name in "abc":
-        internals_of(net[name]).miss_ticks(1_000)
+        net[name].miss_ticks(1_000)
     net.tick()
     assert len(net.sent(AppendEntriesRequest)) == 2
     assert not net.sent(VoteRequest)
@@ -1501,8 +1500,8 @@ def test_stretched_timeouts_last_only_while_contact_has_gaps(gap):
     net.elect()
     net.tick(50)
     for name in "abc":
-        net[name]._timer.measure(1)
-        net[name]._timer.restart()
+        net[name].timer.measure(1)
+        net[name].timer.restart()
     for _ in range(4):
         net.isolate("a")
         net.tick(gap)
@@ -1526,7 +1525,7 @@ def test_ticks_before_the_due_one_have_no_effect(seed):
             net.settle()
         for node in net.nodes.values():
             before = node.core.status()
-            for _ in range(internals_of(node.core).ticks_until_due() - 1):
+            for _ in range(node.core.ticks_until_due() - 1):
                 node.core.tick()
                 skipped += 1
                 assert (node.core.has_ready, node.core.status()) == (False, before)
@@ -1537,7 +1536,7 @@ def test_ticks_before_the_due_one_have_no_effect(seed):
 def test_leader_that_steps_down_names_a_successor_if_there_is_one():
     net, alone = Net(3), Net(1)
     for each in (net, alone):
-        internals_of(each.elect("a")).step_down()
+        each.elect("a").step_down()
         each.settle()
     assert net.leader().id != "a"
     assert alone.leader() is None

@@ -15,7 +15,6 @@ from orbit_net._cluster.raft.convert import (
     vote_to_proto,
 )
 from orbit_net._cluster.raft.core.eligibility import QuorumEligibility
-from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.tracker import Progress, Replication
 from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped
 from orbit_net.model import NodeId
@@ -344,12 +343,12 @@ def test_cluster_with_founders_waits_for_the_vote_of_each():
     net = Net(3)
     net.found()
     for name in "abc":
-        internals_of(net[name]).bootstrap.founders = frozenset("abc")
+        net[name].bootstrap.founders = frozenset("abc")
     net.isolate("c")
     net.tick(1_000)
-    assert (net.leader(), net["a"].term, internals_of(net["a"]).bootstrap.silent) == (None, 0, {"c"})
+    assert (net.leader(), net["a"].term, net["a"].bootstrap.silent) == (None, 0, {"c"})
     net.heal()
-    internals_of(net["a"]).timer.expire()
+    net["a"].timer.expire()
     net.tick(1, "a")
     assert (net["a"].role, new(net)) == (Role.LEADER, set())
 

@@ -46,8 +46,8 @@ async def every():
                 await scenario(knife, leader, number)
                 await write(cluster, number)
                 await until(lambda: all(m.store.values.get("after") == number for m in cluster))
-                await until(lambda: not any(len(m.consensus._driver.waiters) for m in cluster))
-                assert not any(m.consensus._conditions.waiting for m in cluster)
+                await until(lambda: not any(len(m.consensus._node.driver.waiters) for m in cluster))
+                assert not any(m.consensus._node._conditions.waiting for m in cluster)
 
             return await at_every_checkpoint(one, least=least)
 
@@ -135,7 +135,7 @@ async def test_raft_node_closes_cleanly_after_a_cancelled_start_or_wait_leader()
             await consensus.start(GrpcRaftTransport(node, {}))
             stand(consensus)
             await knife(consensus.wait_leader)
-            assert not consensus._conditions.waiting
+            assert not consensus._node._conditions.waiting
             assert await consensus.wait_leader() == node
 
     await at_every_checkpoint(wait, least=0)

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.consensus import propose_as_leader, read_as_leader
 from orbit_net._cluster.raft.forwarding.forwarder import Forwarder
 from orbit_net.client import Channel, TlsConfig
 from orbit_net.errors import ConfigurationError, NotLeader, OutcomeUnknown, ProposalDropped, RaftError, RpcError
@@ -291,18 +290,11 @@ async def test_learner_forwards_within_the_limits_of_a_plain_leader_until_it_is_
 async def test_changes_of_members_and_the_fences_of_the_key_space_are_not_forwarded():
     async with three() as (a, _, leader):
         node = a.consensus
-        for call in (node.propose(NodeLeave(NodeId("b"))), propose_as_leader(node, ONE), read_as_leader(node)):
+        fences = node.propose(ONE, forward=False), node.read_index(forward=False)
+        for call in (node.propose(NodeLeave(NodeId("b"))), *fences):
             with pytest.raises(NotLeader):
                 await call
-        assert (await propose_as_leader(leader.consensus, ONE)).result == {1}
-
-
-async def test_fences_of_the_key_space_work_beside_a_patch_without_the_argument_forward(monkeypatch):
-    async with three() as (_, _, leader):
-        monkeypatch.setattr(RaftConsensus, "propose", lambda self, command, *, timeout=None: None)
-        monkeypatch.setattr(RaftConsensus, "read_index", lambda self, *, timeout=None: None)
-        await read_as_leader(leader.consensus)
-        assert (await propose_as_leader(leader.consensus, ONE)).result == {1}
+        assert (await leader.consensus.propose(ONE, forward=False)).result == {1}
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from anyio.lowlevel import checkpoint
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._cluster.raft.key_value import store as keyvalue
 from orbit_net.errors import EncodeError
-from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
-from support.raft_in_memory import A, memory_cluster, warnings_of
+from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue
+from support.raft_in_memory import A, memory_cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -45,33 +45,14 @@ async def test_subclass_of_str_is_a_key():
         assert dict(store.values) == {"order": "paid"}
 
 
-class NumberStore(KeyValueStore):
-    def apply(self, index, command):
-        match command:
-            case UserCommand({"Put": {"key": int(key), "value": value}}):
-                self.values[key] = value
-                return None
-        return super().apply(index, command)
+async def test_key_that_is_no_string_is_refused_for_a_store_with_its_own_apply_too():
+    class Own(KeyValueStore):
+        def apply(self, index, command):
+            return super().apply(index, command)
 
-
-async def test_own_apply_may_take_other_keys(caplog):
-    store = NumberStore()
-    async with node_with(store) as node:
-        values = ReplicatedKeyValue(node, store)
-        await values.put(1042, "paid")
-        assert await values.get(1042) == "paid"
-    assert not warnings_of(caplog)
-
-
-@pytest.mark.parametrize(("method", "arguments"), [("put", ["paid"]), ("compare_and_set", [None, "paid"])])
-async def test_key_that_an_own_apply_leaves_to_the_store_is_logged_once(caplog, method, arguments):
-    store = NumberStore()
-    async with node_with(store) as node:
-        write = getattr(ReplicatedKeyValue(node, store), method)
-        for _ in range(2):
-            await write(["order", 7], *arguments)
-    [warning] = warnings_of(caplog)
-    assert "key of type list" in warning
+    async with node_with(Own()) as node:
+        with pytest.raises(EncodeError, match="key of type int"):
+            await ReplicatedKeyValue(node).put(1042, "paid")
 
 
 @dataclass

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net.client import Channel
-from orbit_net.errors import InternalError, StorageCorrupted
+from orbit_net.errors import StorageCorrupted
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.etcdserverpb import PutRequest, RangeRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
@@ -33,10 +33,10 @@ def make_gap(storage):
         storage.compact(replace(snapshot, index=1), 1)
 
 
-def test_gap_is_both_corruption_and_an_internal_error_and_leaves_the_folder_unlocked(tmp_path):
+def test_gap_is_corruption_and_leaves_the_folder_unlocked(tmp_path):
     make_gap(DurableStorage(tmp_path))
-    for kind in (StorageCorrupted, InternalError):
-        with pytest.raises(kind, match=GAP) as raised:
+    for _ in range(2):
+        with pytest.raises(StorageCorrupted, match=GAP) as raised:
             DurableStorage(tmp_path).load()
         assert str(tmp_path) in str(raised.value)
 

@@ -62,7 +62,9 @@ class Machines:
         for name in names:
             consensus = self.members.pop(name).consensus
             self.scopes[name].cancel()
-            await until(lambda consensus=consensus: consensus._tasks.opened and not consensus._tasks.running)
+            await until(
+                lambda consensus=consensus: consensus._node._tasks.opened and not consensus._node._tasks.running
+            )
             await until(lambda consensus=consensus: consensus.storage._log._segment is None)
 
     async def lead(self, name):
@@ -99,13 +101,13 @@ async def test_acknowledged_write_survives_the_loss_of_one_disk(tmp_path, caplog
         # Both of those that are up know nothing of it.
         b = cluster["b"].consensus
         stand(b)
-        await until(lambda: "default:c" in b.newcomers)
+        await until(lambda: "default:c" in b.catching_up)
         assert not b.is_leader()
 
         await cluster.start("a")
         kv = await cluster.lead("a")
         assert await kv.get("precious") == 1
-        await until(lambda: not cluster["c"].consensus._driver.core.newcomer)
+        await until(lambda: not cluster["c"].consensus._node.driver.core.newcomer)
         await cluster.stop("b")
         await kv.put("more", 2)
         await until(lambda: cluster["c"].store.values == {"precious": 1, "more": 2})
@@ -125,6 +127,6 @@ async def test_raft_node_set_to_replace_a_corrupt_log_recovers_from_its_peers(tm
         assert caught.group_contains(StorageCorrupted, match="replace_damaged=True")
         await cluster.start("c", replace_damaged=True)
         await until(lambda: cluster["c"].store.values == {"x": 1})
-        await until(lambda: not cluster["c"].consensus._driver.core.newcomer)
+        await until(lambda: not cluster["c"].consensus._node.driver.core.newcomer)
         await cluster.stop("b")
         await cluster["a"].kv.put("y", 2)

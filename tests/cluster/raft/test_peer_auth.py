@@ -37,7 +37,7 @@ SECRET = ClusterSecret("what the nodes know")
 @asynccontextmanager
 async def colleague(member, *, tls=None, knows=True):
     """Give a stub to a member, and the metadata of somebody who has its log."""
-    number = member.consensus._driver.core.cluster_id.number
+    number = member.consensus._node.driver.core.cluster_id.number
     async with Channel(member.address, tls=tls) as channel:
         yield RaftConsensusStub(channel), {"orbit-raft-cluster": str(number)} if knows else {}
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net._cluster.raft.snapshots import intake as snapshot_intake
 from orbit_net._cluster.raft.snapshots.intake import ReceivedState
 from orbit_net._cluster.raft.storage.encoding import encode_membership
@@ -63,11 +63,11 @@ async def node(directory, **settings):
     async with running("a", storage=storage, config=replace(CONFIG, **settings)) as cluster:
         member = await cluster.leader()
         await member.kv.put("x", 1)
-        number = member.consensus._driver.core.cluster_id.number
+        number = member.consensus._node.driver.core.cluster_id.number
         async with Channel(member.address) as channel:
             options = {"metadata": {"orbit-raft-cluster": str(number)}, "timeout": HANG}
             yield member, RaftConsensusStub(channel), options
-        assert member.consensus.snapshots.__repr__() == "<SnapshotIntake idle>"
+        assert member.consensus._node.snapshots.__repr__() == "<SnapshotIntake idle>"
 
 
 async def refusal(call):
@@ -136,7 +136,7 @@ async def test_aborted_snapshot_transfer_leaves_no_temporary_file(tmp_path, monk
         else:
             expected = Status.DEADLINE_EXCEEDED if end == "silent" else Status.RESOURCE_EXHAUSTED
             assert await refusal(stub.install_snapshot(pieces(), **options)) is expected
-        await until(lambda: not files(tmp_path) and "idle" in repr(member.consensus.snapshots))
+        await until(lambda: not files(tmp_path) and "idle" in repr(member.consensus._node.snapshots))
         await member.kv.put("x", 2)
 
 
@@ -151,7 +151,7 @@ async def test_snapshot_from_the_leader_of_the_current_term_is_installed_with_al
         chunks = [head(9), SnapshotChunkProto(data=b'{"x":'), SnapshotChunkProto(data=b" 1}")]
         response = await stub.install_snapshot(chunks, timeout=HANG)
         assert (response.success, response.match_index) == (True, 99)
-        await until(lambda: internals_of(consensus).position().applied == 99)
+        await until(lambda: node_of(consensus).position().applied == 99)
         assert store.values == {"x": 1}
 
 

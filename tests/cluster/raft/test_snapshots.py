@@ -258,7 +258,7 @@ async def test_snapshot_bytes_written_stay_proportional_to_log_growth(keys):
             async with anyio.create_task_group() as tasks:
                 for number in range(100):
                     tasks.start_soon(consensus.propose, put(str(number % keys), "y"))
-        log = consensus._driver.core.log
+        log = consensus._node.driver.core.log
         # The first is taken before it is known how large the state is.
         await until(lambda: storage.snapshot.index > 0)
         assert storage.written <= sum(map(len, storage.snapshot.data)) + entries * 300
@@ -319,7 +319,7 @@ async def test_large_snapshot_is_transferred_to_a_new_node(tmp_path):
         leader.store.values.update({f"big {number}": "x" * 5_000 for number in range(1_000)})
         for number in range(120):
             await leader.kv.put(str(number), number)
-        await until(lambda: leader.consensus._driver.core.log.base > 0)
+        await until(lambda: leader.consensus._node.driver.core.log.base > 0)
         joiner = await cluster.start("b", config=config, storage=DurableStorage(tmp_path / "b"))
         await leader.consensus.add_node(NodeId("b"), joiner.address)
         await leader.kv.put("last", 1)

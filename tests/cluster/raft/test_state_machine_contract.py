@@ -10,9 +10,9 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
-from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net.errors import OutcomeUnknown, StateMachineFailed, StorageError
-from orbit_net.raft import DurableStorage, MemoryStorage, RaftConfig, UserCommand
+from orbit_net.raft import DurableStorage, RaftConfig, UserCommand
 from support.raft_in_memory import A, B, Ledger, memory_cluster
 from support.settle import until
 from support.timeouts import HANG
@@ -107,7 +107,7 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
         await write_until(raft, lambda: storage.snapshot.index)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(write_until, raft, lambda: backup)
-            index, pieces = await internals_of(raft).take_snapshot()
+            index, pieces = await node_of(raft).take_snapshot()
             await raft.propose(UserCommand(1))
             backup += pieces
         assert int(b"".join(backup)) == index - 1  # the first entry is no command
@@ -143,7 +143,7 @@ async def test_long_generator_lets_commands_continue_and_is_stored(limit, db, tm
         storage = DurableStorage(tmp_path)
         raft = await lead(cluster, Long(db), storage=storage)
         await write_until(raft, lambda: storage.snapshot.index)
-        index, pieces = await internals_of(raft).take_snapshot()
+        index, pieces = await node_of(raft).take_snapshot()
         written = (await raft.propose(UserCommand(1))).index - 1
         assert int(b"".join(pieces)) == index - 1
         await cluster.stop(A)
@@ -183,36 +183,20 @@ async def test_bare_yield_fails_the_snapshot_instead_of_truncating_it(db, caplog
         assert cluster.disks[A].snapshot.index == 0
 
 
-async def test_restore_that_needs_a_worker_thread_still_starts(caplog):
-    class Threaded(Ledger):
+async def test_restore_that_fails_at_the_start_is_called_once_and_raises_its_error():
+    calls = []
+
+    class Broken(Ledger):
         def restore(self, data):
-            anyio.from_thread.run_sync(super().restore, data)
-
-    before, after = Ledger(), Threaded()
-    async with memory_cluster((), config=COMPACTING) as cluster:
-        await write_until(await lead(cluster, before), lambda: cluster.disks[A].snapshot.index)
-        await cluster.stop(A)
-        await lead(cluster, after)
-    assert after.items == before.items
-    assert "restored on a worker thread" in caplog.text
-
-
-async def test_repeated_restore_gets_the_data_that_a_storage_loads_as_an_iterator(db):
-    class Streaming(MemoryStorage):
-        def load(self):
-            return replace(super().load(), snapshot=replace(self.snapshot, data=iter(self.snapshot.data)))
-
-    class Threaded(Frozen):
-        def restore_pieces(self, pieces):
-            anyio.from_thread.run_sync(self.store, b"".join(pieces))
+            calls.append(data)
+            raise RuntimeError("needs another thread")
 
     async with memory_cluster((), config=COMPACTING) as cluster:
-        storage = Streaming()
-        await write_until(await lead(cluster, Frozen(db), storage=storage), lambda: storage.snapshot.index)
-        written = cluster.machines[A].total
+        await write_until(await lead(cluster, Ledger()), lambda: cluster.disks[A].snapshot.index)
         await cluster.stop(A)
-        await lead(cluster, Threaded(db), storage=storage)
-        assert cluster.machines[A].total == written
+        with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="needs another thread")):
+            await lead(cluster, Broken())
+    assert len(calls) == 1
 
 
 class Failing(Ledger):

@@ -69,7 +69,7 @@ def send_snapshot(follower):
 
 async def catch_up(follower, machine):
     """Wait for the end of the follower's own snapshot, and for the entries after the leader's."""
-    await until(lambda: len(machine.items) == LEADERS and follower._driver._compactor._started is None)
+    await until(lambda: len(machine.items) == LEADERS and follower._node.driver._compactor._started is None)
     send_entries(follower, LEADERS + 1, LAST)
     await until(lambda: len(machine.items) == LAST)
 
@@ -206,7 +206,7 @@ class WatchedLock:
 async def test_leaders_snapshot_is_written_after_a_local_one_that_the_storage_has_already_read():
     machine, storage = Ledger(), LateStorage()
     async with following(machine, storage) as follower:
-        follower._driver._compactor.storing = WatchedLock(storage.may_store)
+        follower._node.driver._compactor.storing = WatchedLock(storage.may_store)
         send_entries(follower, 1, OWN)
         await until(lambda: storage.has_read)
         send_snapshot(follower)

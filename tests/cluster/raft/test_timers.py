@@ -62,11 +62,11 @@ async def test_old_outage_does_not_delay_the_detection_of_the_next():
 async def test_idle_node_wakes_only_for_heartbeats():
     async with memory_cluster(config=RaftConfig()) as cluster:
         await anyio.sleep(1)
-        before = {raft: raft._driver.turns for raft in cluster.nodes.values()}
+        before = {raft: raft._node.driver.turns for raft in cluster.nodes.values()}
         await anyio.sleep(3)
         for raft, turns in before.items():
             # The leader sends each of the 60 rounds, receives two responses, and checks its quorum 20 times.
-            assert 59 <= raft._driver.turns - turns <= (203 if raft.is_leader() else 61)
+            assert 59 <= raft._node.driver.turns - turns <= (203 if raft.is_leader() else 61)
 
 
 async def timeline(seed):
@@ -100,7 +100,7 @@ async def timeline(seed):
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_resting_nodes_send_the_same_messages_at_the_same_times_as_ticking_ones(seed, monkeypatch):
     resting = await timeline(seed)
-    monkeypatch.setattr("orbit_net._cluster.raft.core.raft.RaftCore._ticks_until_due", lambda core: 1)
+    monkeypatch.setattr("orbit_net._cluster.raft.core.raft.RaftCore.ticks_until_due", lambda core: 1)
     assert resting == await timeline(seed)
     assert len(resting) > 100
 

@@ -171,7 +171,7 @@ async def test_failed_snapshot_is_logged_and_retried_while_proposals_continue(na
         assert consensus.status().applied >= 20
         machine.where, machine.given = "", None
         with logged(caplog, 0):
-            while not consensus._driver.core.log.snapshot.index:
+            while not consensus._node.driver.core.log.snapshot.index:
                 await consensus.propose(bad("good"))
 
 
@@ -190,7 +190,7 @@ async def test_failed_snapshot_restore_stops_the_node(name, caplog):
     async with alone(machine, nodes="abc") as consensus, anyio.create_task_group() as tasks:
         tasks.start_soon(wait, consensus.wait_stopped)
         tasks.start_soon(wait, consensus.wait_leader)
-        await until(lambda: consensus._conditions.waiting)
+        await until(lambda: consensus._node._conditions.waiting)
         with logged(caplog, 1):
             snapshot = Snapshot(5, 9, Membership.of(["default:a", "default:b", "default:c"]), (b"state",))
             consensus.receive(InstallSnapshot(9, "default:b", "default:a", snapshot=snapshot))
@@ -403,10 +403,10 @@ async def test_internal_error_stops_the_raft_node_but_not_the_process(where, blo
         raise ZeroDivisionError("a defect")
 
     async with alone(storage=storage) as consensus:
-        core = consensus._driver.core
+        core = consensus._node.driver.core
         if where == "addresses":
-            monkeypatch.setattr(consensus._router, "update_addresses", fail)
-            consensus._notifications._seen = ()
+            monkeypatch.setattr(consensus._node._router, "update_addresses", fail)
+            consensus._node._notifications._seen = ()
         else:
             monkeypatch.setattr(core, where, fail)
         with logged(caplog, 1):
@@ -425,6 +425,6 @@ async def test_reporting_a_raft_peer_unreachable_is_harmless_when_the_proposal_q
         waiters = []
         with pytest.raises(ProposalDropped, match="4096"):
             while True:
-                waiters.append(consensus._driver.propose(b"1"))
+                waiters.append(consensus._node.driver.propose(b"1"))
         consensus.unreachable("default:b")
         await until(lambda: all(waiter.done for waiter in waiters))

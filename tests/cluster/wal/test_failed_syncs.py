@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._cluster.wal import LocalFiles, RecordLog
+from orbit_net._cluster.wal import LocalFiles, RecordLog, files
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import OrbitError, StorageError
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NoKey
@@ -30,7 +30,8 @@ class PageCache:
         self._dirty, self._lost = {}, {}  # what the disk has instead of a cached page, by inode and page
         self._pwrite = os.pwrite
         monkeypatch.setattr(os, "pwrite", self._write)
-        monkeypatch.setattr(LocalFiles, "_sync", staticmethod(self._sync))
+        monkeypatch.setattr(files, "_DATA_SYNC", self._sync)
+        monkeypatch.setattr(files, "full_sync", self._sync)
 
     def _write(self, descriptor, data, offset):
         inode = os.fstat(descriptor).st_ino

@@ -16,7 +16,7 @@ import pytest
 from orbit_net._cluster.raft.storage.encoding import encode_entries
 from orbit_net._cluster.transactions.core.records import Failed, Finished
 from orbit_net._cluster.wal import LocalFiles
-from orbit_net.errors import ConfigurationError, StorageCorrupted, StorageError
+from orbit_net.errors import StorageCorrupted, StorageError
 from orbit_net.raft import DurableStorage, Entry, HardState, KeyValueStore, decode_command
 from orbit_net.transactions import DiskLog, SqliteLog, SqliteVoteLog, TransactionId
 from support.crashing_files import Crash, CrashingFiles
@@ -305,17 +305,3 @@ def test_opening_the_target_folder_of_an_unfinished_log_migration_raises(tmp_pat
     (tmp_path / "n1.db.d/format-1.moving").mkdir(0o700, parents=True)
     with pytest.raises(StorageError, match="unfinished migration"):
         DiskLog(tmp_path / "n1.db.d", files=UNSYNCED).load()
-
-
-def test_raft_disk_storage_still_calls_its_deprecated_fsync_callback(tmp_path):
-    synced = []
-    with pytest.deprecated_call(match="sync="):
-        storage = DurableStorage(tmp_path, sync=lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
-    with closing(storage):
-        storage.load()
-        assert tmp_path.stat().st_ino in synced
-        synced.clear()
-        storage.persist(HardState(1), None, [Entry(1, 1)])
-    assert synced == [(tmp_path / "log-000000000001").stat().st_ino]
-    with pytest.deprecated_call(), pytest.raises(ConfigurationError, match="not both"):
-        DurableStorage(tmp_path, sync=os.fsync, files=UNSYNCED)

@@ -20,7 +20,6 @@ from uuid import UUID
 import pytest
 
 from orbit_net._cluster.transactions.core.records import Applied, Decided, Finished, Undone, Voted
-from orbit_net._cluster.wal import LocalFiles
 from orbit_net.errors import StorageError
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.raft import DurableStorage, Entry, HardState, Membership, MemoryStorage, Snapshot
@@ -166,6 +165,10 @@ class Recorder:
         return patch.object(os, name, wrapper)
 
 
+def replaced_syncs(sync):
+    return patch.multiple("orbit_net._cluster.wal.files", _DATA_SYNC=sync, full_sync=sync)
+
+
 def record(on_disk, in_memory, steps, view, skipped):
     """Return the recorder, and the view of the log after each number of steps."""
     views = [view((twin := in_memory()).load())]
@@ -173,7 +176,7 @@ def record(on_disk, in_memory, steps, view, skipped):
         recorder = Recorder(Path(base), skipped)
         for name in ("open", "pwrite", "ftruncate", "mkdir", "replace", "unlink"):
             stack.enter_context(recorder.wrap(name))
-        stack.enter_context(patch.object(LocalFiles, "_sync", staticmethod(recorder.sync)))
+        stack.enter_context(replaced_syncs(recorder.sync))
         (log := on_disk(Path(base, "log"))).load()
         for method, *arguments in steps:
             if method == "reopen":
@@ -215,7 +218,7 @@ def survivors(node, point, choose, path=""):
 
 
 def problem_of(state, on_disk, view, allowed):
-    with tempfile.TemporaryDirectory() as base, patch.object(LocalFiles, "_sync", staticmethod(lambda _: None)):
+    with tempfile.TemporaryDirectory() as base, replaced_syncs(lambda _: None):
         for path, content in state[1:]:
             if content is None:
                 Path(base + path).mkdir(0o700)

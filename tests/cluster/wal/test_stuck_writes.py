@@ -12,7 +12,7 @@ from orbit_net._cluster.homes.store import RecordStore
 from orbit_net._cluster.transactions.core.effects import Effects
 from orbit_net._cluster.transactions.core.records import Decided
 from orbit_net._cluster.transactions.storage.journal import Journal
-from orbit_net._cluster.wal import LocalFiles, RecordLog, stuck_writes
+from orbit_net._cluster.wal import RecordLog, files, stuck_writes
 from orbit_net.errors import StorageError
 from orbit_net.model import AddressableReference, NodeId, NoKey
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, UserCommand
@@ -32,7 +32,8 @@ class Disk:
         self.works, self.is_stuck = threading.Event(), False
         self.works.set()
         self._monkeypatch = monkeypatch
-        monkeypatch.setattr(LocalFiles, "_sync", staticmethod(self._sync))
+        monkeypatch.setattr(files, "_DATA_SYNC", self._sync)
+        monkeypatch.setattr(files, "full_sync", self._sync)
 
     def hang(self):
         self._monkeypatch.setattr(stuck_writes, "_INTERVAL", 0.002)

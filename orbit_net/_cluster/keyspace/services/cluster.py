@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.client import Channel
     from orbit_net.proto.etcdserverpb import (
         Member,
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
         MemberUpdateRequest,
         ResponseHeader,
     )
-    from orbit_net.raft import RaftConsensus
 
 
 _log: Final = logging.getLogger("orbit_net.raft")
@@ -63,10 +63,10 @@ class ClusterService(Guarded, ClusterBase):
     """
 
     def __init__(
-        self, guard: Guard, consensus: RaftConsensus, keyspace: Keyspace, route: LeaderRoute, members: MemberList
+        self, guard: Guard, raft: RaftNode, keyspace: Keyspace, route: LeaderRoute, members: MemberList
     ) -> None:
         super().__init__(guard)
-        self._consensus = consensus
+        self._raft = raft
         self._keyspace = keyspace
         self._route = route
         self._members = members
@@ -113,9 +113,7 @@ class ClusterService(Guarded, ClusterBase):
 
         async def here() -> MemberAddResponse:
             node = await self._identify(address)
-            await _changed(
-                self._consensus.add_node(node, address, learner=request.is_learner, timeout=_CATCH_UP_TIMEOUT)
-            )
+            await _changed(self._raft.add_node(node, address, learner=request.is_learner, timeout=_CATCH_UP_TIMEOUT))
             members = await self._describe()
             member = next((member for member in members if member.id == number_of(node)), None)
             return MemberAddResponse(header=self._header(), member=member, members=members)
@@ -157,7 +155,7 @@ class ClusterService(Guarded, ClusterBase):
             node = self._find(request.id)
             if (objection := self.removal_objection(node)) is not None:
                 raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {objection}")
-            await _changed(self._consensus.remove_node(node))
+            await _changed(self._raft.remove_node(node))
             return MemberRemoveResponse(header=self._header(), members=await self._describe())
 
         return await self._route.lead(
@@ -170,7 +168,7 @@ class ClusterService(Guarded, ClusterBase):
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberUpdateResponse:
-            await _changed(self._consensus.move_node(self._find(request.id), address))
+            await _changed(self._raft.move_node(self._find(request.id), address))
             members = await self._describe()
             _warn_if_shared(address, members)
             return MemberUpdateResponse(header=self._header(), members=members)
@@ -185,11 +183,11 @@ class ClusterService(Guarded, ClusterBase):
 
         async def here() -> MemberPromoteResponse:
             node = self._find(request.id)
-            membership = self._consensus.status().membership
+            membership = self._raft.status().membership
             if str(node) not in membership.learners:
                 raise GRPCError(*NOT_LEARNER)
             address = dict(membership.addresses).get(str(node), "")
-            await _changed(self._consensus.add_node(node, address, timeout=_CATCH_UP_TIMEOUT))
+            await _changed(self._raft.add_node(node, address, timeout=_CATCH_UP_TIMEOUT))
             return MemberPromoteResponse(header=self._header(), members=await self._describe())
 
         return await self._route.lead(

@@ -13,7 +13,6 @@ from orbit_net._cluster.auth.member_gate import check_authorized, is_local, is_m
 from orbit_net._cluster.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
 from orbit_net._cluster.keyspace.core.key_range import overlaps
 from orbit_net._cluster.keyspace.forwarding import SENT_ON
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.security import MemberGate
@@ -24,9 +23,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit_net._cluster.keyspace.services.protection import Protection
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.net import Peer
     from orbit_net.proto.etcdserverpb import TxnRequest
-    from orbit_net.raft import RaftConsensus
     from orbit_net.server import ServerStream
 
 
@@ -40,10 +39,10 @@ class Guard:
     and storage or consensus failures never surface as UNKNOWN.
     """
 
-    def __init__(self, consensus: RaftConsensus) -> None:
-        self._consensus = consensus
-        self.security = security = consensus.recognition.security
-        self._gate = MemberGate(consensus.node_id, consensus.recognition.lists, security)
+    def __init__(self, raft: RaftNode) -> None:
+        self._raft = raft
+        self.security = security = raft.recognition.security
+        self._gate = MemberGate(raft.node_id, raft.recognition.lists, security)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
         self._client_changes = LogRateLimiter(OUTAGE)
         self.protection: Protection | None = None
@@ -78,7 +77,7 @@ class Guard:
         peer = current_call().peer
         if security is None or (security.trust_loopback and is_local(peer)):
             return
-        if any(is_member(self._gate, peer, NodeId.parse(name)) for name in self._consensus.recognition.members):
+        if any(is_member(self._gate, peer, NodeId.parse(name)) for name in self._raft.recognition.members):
             return
         if not security.trust_loopback:
             raise self._gate.refusal(peer, f"this operation requires {operator_requirement(security, peer)}")
@@ -128,7 +127,7 @@ class Guard:
 
     def _check_running(self) -> None:
         try:
-            internals_of(self._consensus).started().check_running()
+            self._raft.started().check_running()
         except ConfigurationError as error:
             raise GRPCError(*NOT_STARTED) from error
         except RaftError as error:

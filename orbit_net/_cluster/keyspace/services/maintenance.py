@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.keyspace.forwarding import LeaderRoute
     from orbit_net._cluster.keyspace.member_list import MemberList
     from orbit_net._cluster.keyspace.services.guard import Guard
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.proto.etcdserverpb import (
         AlarmRequest,
         DefragmentRequest,
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
         SnapshotRequest,
         StatusRequest,
     )
-    from orbit_net.raft import RaftConsensus
 
 
 _TRANSFER_ATTEMPTS: Final = 5
@@ -56,7 +56,7 @@ class MaintenanceService(Guarded, MaintenanceBase):
     def __init__(
         self,
         guard: Guard,
-        consensus: RaftConsensus,
+        raft: RaftNode,
         keyspace: Keyspace,
         route: LeaderRoute,
         members: MemberList,
@@ -64,7 +64,7 @@ class MaintenanceService(Guarded, MaintenanceBase):
         max_size: int,
     ) -> None:
         super().__init__(guard)
-        self._consensus = consensus
+        self._raft = raft
         self._keyspace = keyspace
         self._route = route
         self._members = members
@@ -75,18 +75,18 @@ class MaintenanceService(Guarded, MaintenanceBase):
 
     async def status(self, request: StatusRequest) -> StatusResponse:
         """Return this member's Raft state and store size."""
-        raft, size = self._consensus.status(), self._keyspace.versions.size
+        status, size = self._raft.status(), self._keyspace.versions.size
         return StatusResponse(
             header=self._header(),
             version=_VERSION,
             db_size=size,
             db_size_in_use=size,
-            leader=0 if raft.leader is None else number_of(NodeId.parse(raft.leader)),
-            raft_index=raft.commit,
-            raft_term=raft.term,
-            raft_applied_index=raft.applied,
-            errors=[NO_LEADER[1]] if raft.leader is None else [],
-            is_learner=str(self._consensus.node_id) in raft.membership.learners,
+            leader=0 if status.leader is None else number_of(NodeId.parse(status.leader)),
+            raft_index=status.commit,
+            raft_term=status.term,
+            raft_applied_index=status.applied,
+            errors=[NO_LEADER[1]] if status.leader is None else [],
+            is_learner=str(self._raft.node_id) in status.membership.learners,
         )
 
     async def move_leader(self, request: MoveLeaderRequest) -> MoveLeaderResponse:
@@ -98,10 +98,10 @@ class MaintenanceService(Guarded, MaintenanceBase):
             target = self._members.find(request.target_id)
             if target is None:
                 raise GRPCError(*BAD_TRANSFEREE)
-            if target != self._consensus.node_id:
+            if target != self._raft.node_id:
                 await self._transfer(target)
                 # This node steps down when the election starts. Like etcd, respond only once the target has won it.
-                leader = await self._consensus.wait_leader()
+                leader = await self._raft.wait_leader()
                 if leader != target:
                     raise NotLeader(str(leader))  # the request is repeated there
             return MoveLeaderResponse(header=self._header())
@@ -115,7 +115,7 @@ class MaintenanceService(Guarded, MaintenanceBase):
         reason = None
         for _ in range(_TRANSFER_ATTEMPTS):
             try:
-                await self._consensus.transfer_leadership(target)
+                await self._raft.transfer_leadership(target)
             except ProposalDropped as error:
                 reason = error
             else:

@@ -1,6 +1,6 @@
-"""The optional parts of a node. The rest of the node knows them only as :class:`Feature`.
+"""The parts of a node beside its actors. The rest of the node knows them only as :class:`Feature`.
 
-Nothing imports a module of this package until its feature is configured, used, or has data in the node's folder.
+Every node has two-phase commit. Raft is imported only if it is configured.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 
+    from orbit_net._base.aio.closing import Caller
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net.errors import OrbitError
     from orbit_net.model import NodeId, NodeStatus
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Feature:
-    """The calls that a node makes to each of its optional parts. By default they do nothing."""
+    """The calls that a node makes to each of these parts. By default they do nothing."""
 
     services: Sequence[Any] = ()
     """The gRPC services to add to the node's server."""
@@ -35,6 +36,10 @@ class Feature:
 
     async def aclose(self) -> None:
         """Stop, after the server has. Also called if :meth:`open` failed or never ran."""
+
+    def caller(self) -> Caller | None:
+        """Return the current task if this part runs the application's code in it, which may close the node."""
+        return None
 
     def failure(self) -> OrbitError | None:
         """Return the failure that only a restart can fix, if there is one."""

@@ -17,9 +17,9 @@ from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
     from orbit_net._cluster.node.parts import NodeParts
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.node import RaftReport
-    from orbit_net.raft import RaftConsensus
 
 _INTERVAL: Final = 1.0
 """Seconds between checks. Calls to the member may fail meanwhile."""
@@ -30,7 +30,7 @@ _TIMEOUT: Final = 2.0
 class AddressCheck:
     """Maintains ``parts.members.unusable``."""
 
-    def __init__(self, parts: NodeParts, raft: RaftConsensus) -> None:
+    def __init__(self, parts: NodeParts, raft: RaftNode) -> None:
         self._members = parts.members
         self._raft = raft
         self._parts = parts

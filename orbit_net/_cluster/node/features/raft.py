@@ -30,8 +30,7 @@ from orbit_net._cluster.node.gates.proven_members import ProvenMembers
 from orbit_net._cluster.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._cluster.node.readiness import Stage
 from orbit_net._cluster.node.store.backend import state_keys
-from orbit_net._cluster.raft.consensus import read_as_leader
-from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId, NodeStatus
@@ -41,11 +40,13 @@ from orbit_net.raft import DurableStorage, GrpcRaftTransport, MemoryStorage, Raf
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
+    from orbit_net._base.aio.closing import Caller
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.node.operator_service import OperatorService
     from orbit_net._cluster.node.parts import NodeParts
     from orbit_net._cluster.node.reach.state import ReachState
     from orbit_net._cluster.node.readiness import Readiness
+    from orbit_net._cluster.raft.node import RaftNode
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import GetReportResponse
     from orbit_net.raft import Storage
@@ -87,7 +88,7 @@ class RaftFeature(Feature):
         storage: Storage = MemoryStorage()
         if config.folder is not None:
             storage = DurableStorage(Path(config.folder, "raft"), replace_damaged=config.node.replace_damaged)
-        self.raft = raft = RaftConsensus(
+        self.consensus = RaftConsensus(
             config.node_id,
             [] if config.node.joins else list(members.peers) or [config.node_id],
             config.raft,
@@ -95,15 +96,15 @@ class RaftFeature(Feature):
             storage=storage,
             security=config.security,
         )
-        internals = internals_of(raft)
-        internals.checks_members = False  # [peers] may list a node before it is added
-        internals.leader_listeners.append(readiness.recheck.set)
+        self.raft = raft = node_of(self.consensus)
+        raft.checks_members = False  # [peers] may list a node before it is added
+        raft.leader_listeners.append(readiness.recheck.set)
         self._keyspace = self._new_keyspace(keys, operators) if self.machine is keys else None
-        self.services = [RaftService(raft), *(() if self._keyspace is None else self._keyspace.services)]
+        self.services = [RaftService(self.consensus), *(() if self._keyspace is None else self._keyspace.services)]
         self.drain_steps = [("leadership", config.drain.leadership, self._hand_over_leadership)]
         members.agreed, members.added = lambda: raft.recognition.members, self._addresses
         self._probe = RaftProbe(parts, raft)
-        self._catch_up = CatchUp(internals.position, self._probe.leader_log)
+        self._catch_up = CatchUp(raft.position, self._probe.leader_log)
         self._led_at = -inf
         self._removed: str | None = None
         """The reason to report while the node is not a member."""
@@ -118,7 +119,9 @@ class RaftFeature(Feature):
             is_needed = parts.store.is_needed or keys.versions.get(state.format) is not None
             return not is_needed or operators.is_operator(peer) or members.find(peer) is not None
 
-        server = KeyspaceServer(self.raft, keys, addresses=dict(parts.members.peers), transport=parts.config.transport)
+        server = KeyspaceServer(
+            self.consensus, keys, addresses=dict(parts.members.peers), transport=parts.config.transport
+        )
         parts.members.own = server._route  # noqa: SLF001 - not public
         server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
         if parts.config.directory.protected:
@@ -140,7 +143,7 @@ class RaftFeature(Feature):
 
     async def open(self) -> None:
         """Recover the log, and start Raft."""
-        await self.raft.open()
+        await self.consensus.open()
         if self._keyspace is not None:
             await self._keyspace.open()
         transport, peers = self._parts.config.transport, dict(self._parts.members.peers)
@@ -155,9 +158,13 @@ class RaftFeature(Feature):
             tasks.start_soon(task)
         tasks.start_soon(AddressCheck(self._parts, self.raft).run)
 
+    def caller(self) -> Caller | None:
+        """Return the current task if it is one of Raft's, which run the event handlers."""
+        return self.raft.caller()
+
     async def aclose(self) -> None:
         """Close the key space, then Raft."""
-        await close_in_turn(*(part.aclose for part in (self._keyspace, self.raft) if part is not None))
+        await close_in_turn(*(part.aclose for part in (self._keyspace, self.consensus) if part is not None))
 
     async def _follow_leader(self) -> None:
         async with self._probe.channels:
@@ -205,7 +212,7 @@ class RaftFeature(Feature):
         is_unlisted = bool(members) and str(own) not in members
         if not is_unlisted:
             self._is_listed_by_leader = False
-            if internals_of(self.raft).last_leader() is not None:
+            if self.raft.last_leader() is not None:
                 return True if members else None
         # The node's own log may be outdated. A new member replays the memberships from before it was added, and a node
         # that was removed while it was down never receives the entry that removes it.
@@ -232,7 +239,7 @@ class RaftFeature(Feature):
         if self._removed is not None:
             return self._removed
         now = monotonic()
-        if internals_of(self.raft).last_leader() is not None:
+        if self.raft.last_leader() is not None:
             self._led_at = now
         if now - self._led_at > _ELECTIONS * self._parts.config.raft.election_timeout[1]:
             self._catch_up.reset()  # the others may be committing without this node
@@ -241,7 +248,7 @@ class RaftFeature(Feature):
 
     def not_redundant(self) -> str | None:
         """Return a reason if the node is a learner."""
-        return _LEARNER if internals_of(self.raft).position().is_learner else None
+        return _LEARNER if self.raft.position().is_learner else None
 
     @property
     def is_outside_cluster(self) -> bool:
@@ -287,11 +294,11 @@ class RaftFeature(Feature):
         if not raft.is_leader():
             return None
         try:
-            await read_as_leader(raft)
+            await raft.read_index(forward=False)
         except RaftError:
             return None
         term = raft.get_current_term()
-        index, pieces = await internals_of(raft).take_snapshot()
+        index, pieces = await raft.take_snapshot()
         return SnapshotHead(index=index, term=term, keyspace=self._keyspace is not None), pieces
 
     # --- shutdown --------------------------------------------------------------------------------
@@ -359,7 +366,7 @@ def _new_protection(parts: NodeParts, keys: Keyspace, operators: OperatorService
     )
 
 
-def _successors(raft: RaftConsensus, reach: ReachState) -> list[NodeId]:
+def _successors(raft: RaftNode, reach: ReachState) -> list[NodeId]:
     """Return the other voters that have not withdrawn, the most up-to-date first.
 
     A withdrawn node prefers those that cannot connect to it. The rest may be behind its firewall, and withdraw next.

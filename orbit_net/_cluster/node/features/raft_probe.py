@@ -11,7 +11,6 @@ from grpclib.const import Status
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._cluster.node.peer_probe import get_progress, peer_channels
 from orbit_net._cluster.raft.core.quorum import majority_active
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net.errors import OrbitError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import GetReportResponse, NodePhase
@@ -20,8 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from orbit_net._cluster.node.parts import NodeParts
-    from orbit_net._cluster.raft.internals import Position
-    from orbit_net.raft import RaftConsensus
+    from orbit_net._cluster.raft.node import Position, RaftNode
 
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -133,7 +131,7 @@ class CatchUp:
 class RaftProbe:
     """Queries the other members of a node's Raft cluster. Open ``channels`` first."""
 
-    def __init__(self, parts: NodeParts, raft: RaftConsensus) -> None:
+    def __init__(self, parts: NodeParts, raft: RaftNode) -> None:
         self.channels = peer_channels(parts)
         self._parts = parts
         self._raft = raft
@@ -144,7 +142,7 @@ class RaftProbe:
 
         If the leader rejects the request, this node's own indexes stand in, so that it can still become ready.
         """
-        leader = internals_of(self._raft).last_leader()
+        leader = self._raft.last_leader()
         if leader is None:
             return None
         if leader != self._raft.node_id:

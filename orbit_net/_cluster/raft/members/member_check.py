@@ -17,7 +17,6 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.messages import Role, VoteRequest
 from orbit_net._cluster.raft.peer_auth import is_from_other_cluster
 from orbit_net.model import NodeId
@@ -38,14 +37,13 @@ class MemberCheck:
     def __init__(self, listed: frozenset[str], core: RaftCore, transport: UnaryTransport, tasks: Tasks) -> None:
         self._listed = listed
         self._core = core
-        self._timer = internals_of(core).timer
         self._transport = transport
         self._tasks = tasks
 
     def run_if_due(self) -> bool:
         """Report the differences and return True, unless it is too early to tell."""
         core = self._core
-        if core.role is not Role.LEADER and not self._timer.is_long_outage:
+        if core.role is not Role.LEADER and not core.timer.is_long_outage:
             return False
         membership = core.log.membership
         unknown = {name for name in self._listed if not core.log.names(name)}

@@ -16,7 +16,6 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.raft.applying.applier import Applier, MachineFailed
 from orbit_net._cluster.raft.applying.waiters import PendingRequest, Waiters
-from orbit_net._cluster.raft.core.internals import internals_of
 from orbit_net._cluster.raft.core.log import commit_matching
 from orbit_net._cluster.raft.core.messages import Role
 from orbit_net._cluster.raft.running.disk_watch import DiskWatch
@@ -78,7 +77,6 @@ class Driver:
         changed: Callable[[], None],
     ) -> None:
         self.core = core
-        self.core_internals = internals_of(core)
         self.failure: Exception | None = None
         self.stopped = False
         self.turns = 0
@@ -371,7 +369,7 @@ class Driver:
             if elapsed:
                 for _ in range(elapsed.passed):
                     self.core.tick(self.core.now)
-                self.core_internals.miss_ticks(elapsed.missed)
+                self.core.miss_ticks(elapsed.missed)
             self._writer.finish()
             # Messages before the tick: a heartbeat that has already arrived must prevent the election.
             messages, self._messages = self._messages, deque()
@@ -391,7 +389,7 @@ class Driver:
                 self._has_applied = False
                 self._compactor.look()
             if elapsed or not self._ticker.is_next_planned:  # under load, this plans once per tick
-                self._ticker.plan(1 if self._has_applied else self.core_internals.ticks_until_due())
+                self._ticker.plan(1 if self._has_applied else self.core.ticks_until_due())
             self._changed()
             if self.core.rejected_messages.count != self._refused:
                 self._log_rejections()
@@ -410,7 +408,7 @@ class Driver:
                 self._storage,
             )
             self._writer.watch.mark_reported()
-            self.core_internals.step_down()
+            self.core.step_down()
 
     def _apply(self) -> None:
         self._has_applied = True
@@ -542,9 +540,9 @@ class Driver:
     @property
     def is_held_back(self) -> bool:
         """Whether this node would start an election, but for the outdated membership of a log that it is copying."""
-        core, internals = self.core, self.core_internals
-        is_due = internals.timer.expired and core.leader is None and core.id in core.log.voters
-        return is_due and core.newcomer and internals.candidacy.is_outdated
+        core = self.core
+        is_due = core.timer.expired and core.leader is None and core.id in core.log.voters
+        return is_due and core.newcomer and core.candidacy.is_outdated
 
     @property
     def is_new_leader(self) -> bool:

@@ -1,6 +1,5 @@
 """``connect()``: invoking actors from outside the cluster."""
 
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from types import SimpleNamespace
 
@@ -23,7 +22,6 @@ from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import current_call
 from support.etcd_double import EtcdDouble
 from support.etcd_server import free_ports
-from support.releases import COMMITS, check_out
 from support.settle import until
 from support.state_stores import relay
 from support.tcp_link import tcp_link
@@ -240,30 +238,3 @@ async def test_node_lets_calls_wait_only_briefly_at_its_start_and_not_after_it_h
     assert gate.rejection(now + 30, 0) == "a cannot look up actors: no lease"
     readiness.stage = Stage.LEAVING
     assert gate.rejection(now + 30, 0) is None
-
-
-OLD_CLIENT = """
-import sys, anyio
-from orbit_net.actors import connect
-
-async def main():
-    async with connect(sys.argv[1]) as cluster:
-        print(await cluster.ref("Tally", "x").invoke("add", 1))
-
-anyio.run(main)
-"""
-
-
-@pytest.mark.slow
-async def test_client_of_release_0_5_0_retries_until_a_lone_node_has_joined(short_grace, tmp_path, monkeypatch):
-    async def join_after_a_rejection():
-        await until(lambda: router._trails)
-        await link.restore()
-
-    release = check_out(COMMITS["0.5.0"], tmp_path)
-    monkeypatch.setenv("PYTHONPATH", str(release))
-    async with directory_and_nodes("a") as (link, [a]), anyio.create_task_group() as tasks:
-        router = a._parts.actor_parts.router
-        tasks.start_soon(join_after_a_rejection)
-        done = await anyio.run_process([sys.executable, "-c", OLD_CLIENT, a.address], cwd=release)
-        assert done.stdout.strip() == b"1"

@@ -290,9 +290,15 @@ def test_config_with_many_unknown_keys_reports_the_first_20_and_counts_the_rest(
     assert texts[0].startswith("node.k0 is not known")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_config_file_with_a_byte_order_mark_is_read(encoding, load):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_config_file_is_read_with_or_without_a_byte_order_mark(encoding, load):
     assert load("[node]\r\nname = 'ä'\r\n", encoding).node.name == "ä"
+
+
+@pytest.mark.parametrize(("encoding", "name"), [("utf-16", "a"), ("utf-16-le", "a"), ("cp1252", "ä")])
+def test_config_file_in_another_encoding_is_refused_with_its_name_and_the_remedy(encoding, name, load):
+    with pytest.raises(ConfigurationError, match=r"\.toml.*save it as UTF-8"):
+        load(f"[node]\nname = '{name}'\n", encoding)
 
 
 def test_a_service_config_with_a_byte_order_mark_is_read():

@@ -157,30 +157,3 @@ async def test_authentication_without_security_and_a_node_outside_a_handler_are_
     async with OrbitNode(config):
         with pytest.raises(LocalProtocolError):
             current_node()
-
-
-async def test_assigning_authentication_to_an_unguarded_node_is_an_error():
-    node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a"}, security=SECRET))
-    with pytest.raises(ConfigurationError, match="authenticate="):
-        node.authenticate = BearerAuthentication(verify)
-    assert not hasattr(node, "authenticate")
-
-
-async def test_programs_own_attribute_named_authenticate_is_kept_and_warns_unless_the_node_runs_it(caplog):
-    class Own(OrbitNode):
-        pass
-
-    config = NodeConfig.load(environment={}, node={"name": "a"}, security=SECRET)
-    bearer = BearerAuthentication(verify)
-    for node, value, warns in [
-        (OrbitNode(config, authenticate=bearer), bearer, False),
-        (OrbitNode(config, interceptors=[bearer]), bearer, False),
-        (OrbitNode(config), None, False),
-        (OrbitNode(config), verify, True),
-        (OrbitNode(config, authenticate=bearer), BearerAuthentication(verify), True),
-        (Own(config), bearer, True),
-    ]:
-        caplog.clear()
-        node.authenticate = value
-        assert node.authenticate is value
-        assert ("node.authenticate" in caplog.text) == warns

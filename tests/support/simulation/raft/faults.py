@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net.errors import OrbitError, ProposalDropped
 from orbit_net.raft import HeartBeat, Membership, encode_command
 from support.simulation.violation import InvariantViolation
@@ -82,11 +82,11 @@ class RaftFaults:
     def notify_commit(self):
         """Report a leader's last applied entry to all nodes, late and across partitions, as a response may."""
         leader = self._cluster.leader()
-        entry = None if leader is None else internals_of(leader.consensus).last_applied()
+        entry = None if leader is None else node_of(leader.consensus).last_applied()
 
         def deliver(member):
             if member.core is not None:
-                member.host.call(internals_of(member.consensus).started().learn_commit, entry)
+                member.host.call(node_of(member.consensus).started().learn_commit, entry)
 
         for member in self._cluster.members.values() if entry else ():
             self._cluster.world.after(self._random.choice([0.0, 0.05, 2.0]) * self._random.random(), deliver, member)
@@ -241,8 +241,10 @@ class RaftFaults:
             return target
 
         async def ask(leader):
-            driver = leader.consensus._driver
-            await leader.consensus._settle(driver, 5.0, driver.change_membership(change, encode_command(HeartBeat())))
+            driver = leader.consensus._node.driver
+            await leader.consensus._node._settle(
+                driver, 5.0, driver.change_membership(change, encode_command(HeartBeat()))
+            )
 
         self._ask(f"changed to {sorted(voters)}, learners {sorted(learners)}", ask)
 

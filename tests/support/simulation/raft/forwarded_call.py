@@ -7,7 +7,7 @@ from functools import partial
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.raft.internals import internals_of
+from orbit_net._cluster.raft.consensus import node_of
 from support.simulation.raft.peer_stream import PeerStream
 
 __all__ = ["ForwardedCall"]
@@ -33,7 +33,7 @@ class ForwardedCall(PeerStream):
             is_refusal = error.status is Status.PERMISSION_DENIED
             self._respond(self._forwarder.link_failed, message.term, error.message, is_refusal=is_refusal)
         else:
-            internals_of(consensus).receive_forwarded(message, partial(self._respond, self._forwarder.receive))
+            node_of(consensus).receive_forwarded(message, partial(self._respond, self._forwarder.receive))
         return True
 
     def _respond(self, report, *args, **kwargs):

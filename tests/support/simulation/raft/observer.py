@@ -20,7 +20,7 @@ class Observer:
     def __init__(self, member, consensus, *, founder):
         self._name = member.name
         self._founder = founder
-        self._driver = consensus._driver
+        self._driver = consensus._node.driver
         self._core = self._driver.core
         self._machine = member.machine
         self._witness = member.witness

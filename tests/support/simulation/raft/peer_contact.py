@@ -30,7 +30,7 @@ class PeerContact:
     def step(self, message):
         """Deliver a message to the core and check the result."""
         core = self._core
-        leader, now = self._leader, core._timer._clock
+        leader, now = self._leader, core.timer._clock
         # Without leases, an answer that brings a new term ends the old leader's.
         counts = leader is not None and (core.config.lease_reads or leader[1] == core.term)
         # A duplicate request gets the original response, regardless of the current leader.
@@ -72,8 +72,8 @@ class PeerContact:
             self._since = None
             return
         if self._since is None or self._since[1] != (core.term, membership):
-            self._since = core._timer._clock, (core.term, membership)
-        long = core._timer._clock - _LONG * core._timer._stretch * core.config.election_ticks
+            self._since = core.timer._clock, (core.term, membership)
+        long = core.timer._clock - _LONG * core.timer._stretch * core.config.election_ticks
         if self._since[0] < long:
             heard = {name for name, when in self._others.items() if when >= long}
             if not is_majority(membership, heard | {self._name}):
