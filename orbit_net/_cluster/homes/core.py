@@ -216,7 +216,7 @@ class HomesCore:
     def pending(self) -> str | None:
         """Return what the node waits for before it can use its log."""
         if self.record.fresh:
-            awaited = f"an answer from {names(self._unheard())}" if self._unheard() else "its peers to be upgraded"
+            awaited = f"an answer from {names(self._unheard())}" if self._unheard() else "a record from its peers"
             return f"{self.node.key} started with an empty node.data folder and waits for {awaited}"
         if self.record.unconfirmed:
             return f"{self.node.key} waits for another node to record its transaction log"

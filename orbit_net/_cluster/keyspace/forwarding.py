@@ -243,8 +243,7 @@ class LeaderRoute(Openable):
                 raise NotLeader(str(leader)) from error
             if is_unreachable or (error.status, error.message) == LEADER_CHANGED:
                 raise NotLeader(str(leader)) from error
-            # UNKNOWN is what a leader of 3c412de reports when its storage fails.
-            if isinstance(error, DeadlineExceeded) or error.status is Status.UNKNOWN:
+            if isinstance(error, DeadlineExceeded):
                 raise GRPCError(*TIMED_OUT) from error
             text = error.message or ""
             if error.status is Status.UNAVAILABLE and not text.startswith("etcdserver: "):

@@ -534,11 +534,11 @@ def test_2pc_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monk
 
 
 @slow
-async def test_node_of_an_older_release_blocks_only_the_removal_of_members_that_own_2pc_shards(tmp_path, capsys):
-    async with running(tmp_path) as nodes, Server([]) as earlier_release:
-        await earlier_release.listen(nodes.at["c"])
+async def test_peer_that_is_no_orbit_node_blocks_only_the_removal_of_members_that_own_2pc_shards(tmp_path, capsys):
+    async with running(tmp_path) as nodes, Server([]) as other:
+        await other.listen(nodes.at["c"])
         await nodes.ready("ab", "abc")
         await nodes.ready("d", "abcd")
         assert await nodes.cli("members remove @ d", "d") == 0
         assert await nodes.cli("members remove @ b", "a") == 1
-        assert "upgrade all nodes first" in capsys.readouterr().err
+        assert "it is no OrbitNode" in capsys.readouterr().err

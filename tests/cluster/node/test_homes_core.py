@@ -132,7 +132,7 @@ def test_joining_node_waits_for_older_peers_to_be_upgraded_before_taking_a_shard
     d = core("d", 40, "ad", joins=True)
     d.views[A] = None
     d.record = d.advance(d.peers)
-    assert "waits for its peers to be upgraded" in d.pending()
+    assert "waits for a record from its peers" in d.pending()
 
 
 def test_nodes_with_data_and_different_peer_lists_both_report_the_mismatch():

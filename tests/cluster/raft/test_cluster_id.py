@@ -63,8 +63,8 @@ def test_empty_raft_node_that_has_seen_a_peers_log_never_bootstraps_a_cluster():
     assert [net[name].log.last_index for name in "bc"] == [0, 0]
 
 
-def test_rejection_by_a_raft_node_of_the_previous_release_prevents_bootstrap():
-    """It does not set ``has_log``."""
+def test_rejection_by_a_node_that_does_not_report_its_log_prevents_bootstrap():
+    """Orbit-RS does not set ``has_log``."""
     net = survivor_and_two_empty_nodes()
     pre_vote(net, "b", "c")
     net["b"].step(VoteResponse(0, "a", "b", granted=False, pre_vote=True))

@@ -109,7 +109,7 @@ async def test_backup_command_names_the_procedure_for_an_embedded_node(tmp_path,
     async with served(A, [A]) as (a, at_a):
         await found(a, at_a)
         assert await anyio.to_thread.run_sync(main, ["backup", "--plaintext", at_a, str(tmp_path / "backup")])
-    assert "Operating embedded Raft" in capsys.readouterr().err
+    assert "Running Raft" in capsys.readouterr().err
 
 
 def test_membership_that_0_8_0_pickled_still_works():

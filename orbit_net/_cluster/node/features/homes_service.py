@@ -164,7 +164,7 @@ class HomesService(HomesServiceBase):
         if not core.record.homes or core.views.get(target) is None:
             raise ClusterError(
                 "cannot move transactional state: the cluster has not recorded yet which node stores each shard; "
-                "start and upgrade all nodes in [peers] first"
+                "start all nodes in [peers] first"
             )
         async with self._receiving:  # shards that arrived after the export would move without their states
             with homes.frozen():

@@ -1,4 +1,4 @@
-"""Compares a node's Raft state with that of the others, from their status reports, which every release serves."""
+"""Compares a node's Raft state with that of the others, from their status reports."""
 
 from __future__ import annotations
 

@@ -4,8 +4,7 @@ The unreachable node itself deactivates each actor, and only then releases it in
 actor away. So an actor has one activation at a time, even if the peers are wrong about the node being unreachable.
 
 The node also keeps new actors from being placed on it. Its registration in the directory lists the actor types that it
-hosts, and it removes from that list each type that a peer can host. This works with peers of every release, because all
-of them read that list.
+hosts, and it removes from that list each type that a peer can host.
 
 A Raft leader first transfers the leadership, preferably to a voter that has reported the fault.
 

@@ -63,7 +63,7 @@ def broken_links(reports: Sequence[GetReportResponse]) -> list[BrokenLink]:
 
 
 def is_cut_off(report: GetReportResponse, leading: RaftReport | None) -> bool:
-    """Return whether a member of Raft has long known no leader, although there is one. Every release reports that."""
+    """Return whether a member of Raft has long known no leader, although there is one."""
     if leading is None or report.raft is None or report.raft.leader or not _is_settled(report):
         return False
     # During a normal election a node stays ready.

@@ -79,9 +79,8 @@ async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
         homes = await homes_of(channel, connection)
     if homes is None:
         raise CommandError(
-            f"{target} does not record the locations of transactional state: this command needs an OrbitNode. If it is "
-            "one, upgrade it first. A program that embeds RaftConsensus backs up its own state machine: see "
-            "'Operating embedded Raft' in the manual"
+            f"{target} does not record the locations of transactional state: this command needs an OrbitNode. "
+            "A program that embeds RaftConsensus backs up its own state machine: see 'Running Raft' in the manual"
         )
     return homes
 
@@ -103,9 +102,7 @@ async def survey(first: Homes, connection: ConnectionOptions, *, strict: bool = 
                 continue
             raise
         if homes is None and strict:
-            raise CommandError(
-                f"{node.key} does not record the locations of transactional state: upgrade all nodes first"
-            )
+            raise CommandError(f"{node.key} does not record the locations of transactional state: it is no OrbitNode")
         if homes is not None and homes.view.node == node:
             found[node] = homes
     return found
