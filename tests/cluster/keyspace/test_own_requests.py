@@ -193,9 +193,9 @@ async def test_applied_commit_is_neither_repeated_nor_reported_as_failed(monkeyp
             await store.prepare()
             before, propose = cluster["a"].keyspace.revision, cluster["a"].consensus.propose
 
-            async def lose_response(command):
+            async def lose_response(command, **options):
                 monkeypatch.undo()
-                await propose(command)
+                await propose(command, **options)
                 await cluster.network.cut()
 
             if fault == "member lags":
