@@ -7,7 +7,6 @@ from functools import partial
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._cluster.raft.consensus import node_of
 from support.simulation.raft.peer_stream import PeerStream
 
 __all__ = ["ForwardedCall"]
@@ -21,19 +20,19 @@ class ForwardedCall(PeerStream):
         self._sender, self._leader, self._forwarder = sender, leader, forwarder
         self._life = sender.host.lives
 
-    def hear(self, message, consensus):
+    def hear(self, message, node):
         """Deliver the request as the leader's service would, or the outcome as the sender's transport would."""
         if callable(message):
             if self._sender.host.lives == self._life:
                 message()
             return True
         try:
-            consensus.recognition.check(self, message)
+            node.recognition.check(self, message)
         except GRPCError as error:
             is_refusal = error.status is Status.PERMISSION_DENIED
             self._respond(self._forwarder.link_failed, message.term, error.message, is_refusal=is_refusal)
         else:
-            node_of(consensus).receive_forwarded(message, partial(self._respond, self._forwarder.receive))
+            node.receive_forwarded(message, partial(self._respond, self._forwarder.receive))
         return True
 
     def _respond(self, report, *args, **kwargs):

@@ -20,15 +20,15 @@ class PeerStream:
         self.peer = Peer(None)
         self._trusted_by = None
 
-    def hear(self, message, consensus):
-        """Deliver a message to ``consensus`` as its service would; return whether the stream stays open."""
-        if self._trusted_by is not consensus:
+    def hear(self, message, node):
+        """Deliver a message to ``node`` as its service would; return whether the stream stays open."""
+        if self._trusted_by is not node:
             try:
-                vain = consensus.recognition.check(self, message)
+                vain = node.recognition.check(self, message)
             except GRPCError:
                 return False
             if vain is None:
-                self._trusted_by = consensus
+                self._trusted_by = node
             message = vain or message
-        consensus.receive(message)
+        node.receive(message)
         return True
