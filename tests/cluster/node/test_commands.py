@@ -186,11 +186,11 @@ def test_invoke_command_names_the_pending_method_while_waiting_and_on_timeout(op
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
 @pytest.mark.slow
-def test_invoke_and_status_commands_work_with_any_stdout_encoding(encoding, operated, monkeypatch):
+def test_invoke_and_status_commands_write_utf8_whatever_the_locale(encoding, operated, monkeypatch):
     monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding))
     as_in_an_ascii_locale = '["Zoë 文"]'.encode().decode("ascii", "surrogateescape")
     assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", as_in_an_ascii_locale]) == 0
-    assert output.buffer.getvalue() == b'"Zo\\u00eb \\u6587"\n'
+    assert output.buffer.getvalue() == '"Zoë 文"\n'.encode()
     main(["status", "--plaintext", operated.address])
     assert operated.address.encode() in output.buffer.getvalue()
 

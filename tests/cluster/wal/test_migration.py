@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from orbit_net._cluster.raft.storage.encoding import encode_entries
-from orbit_net._cluster.transactions.core.records import Failed, Finished
+from orbit_net._cluster.transactions.core.records import Failed
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net.errors import StorageCorrupted, StorageError
 from orbit_net.raft import DurableStorage, Entry, HardState, KeyValueStore, decode_command
-from orbit_net.transactions import DiskLog, SqliteLog, SqliteVoteLog, TransactionId
+from orbit_net.transactions import DiskLog, TransactionId
 from support.crashing_files import Crash, CrashingFiles
 from support.stored_data import UNSYNCED, contents, read_decisions, read_raft, read_votes, unpack
 from support.stored_logs import NODE, write_logs
@@ -280,25 +280,6 @@ def test_migration_merges_old_decisions_into_an_existing_log(tmp_path, old):
     with closing(DiskLog(old / "tx/decisions", files=UNSYNCED)) as log:
         stored = log.load()
     assert (stored.log_id, list(stored.decisions)) == (log_id, [newer, *old_decisions])
-
-
-# --- the names of 18dab76 ------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("names", [("decisions.db", "votes.db"), ("n1.decisions", "n1.votes")])
-def test_deprecated_sqlite_log_classes_migrate_their_files_and_keep_working(old, tmp_path, names):
-    whole = shutil.copytree(old / "tx", tmp_path / "whole")
-    decisions, votes = read_decisions(whole), read_votes(whole)
-    for usual, name in zip(("decisions.db", "votes.db"), names, strict=True):
-        for suffix in ("", "-wal"):
-            (old / "tx" / f"{usual}{suffix}").rename(tmp_path / f"{name}{suffix}")
-    for start in range(2):
-        with pytest.deprecated_call(match="use DiskLog"), closing(SqliteLog(path=tmp_path / names[0])) as log:
-            assert list(log.load().decisions) == decisions[start:]
-            log.write([Finished(decisions[0].transaction_id)])
-            assert (log.writes, log.blocking) == (1, True)
-        with pytest.deprecated_call(match="use DiskVoteLog"), closing(SqliteVoteLog(str(tmp_path / names[1]))) as log:
-            assert log.load() == votes
 
 
 def test_opening_the_target_folder_of_an_unfinished_log_migration_raises(tmp_path):

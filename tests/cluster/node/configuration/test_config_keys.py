@@ -169,7 +169,6 @@ ONLY_IN_CODE = {
     "server.patience",
     "server.response_headers",
     "server.stream_window",
-    "transactions.batch_messages",
 }
 
 
