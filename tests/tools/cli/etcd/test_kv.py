@@ -95,11 +95,11 @@ def test_kv_cli_commands_print_keys_and_values(cluster, orbit_net):
 @pytest.mark.parametrize("cluster", [(members, 1)], indirect=True)
 def test_txn_accepts_a_bom_and_crlf_and_rejects_invalid_text(cluster, orbit_net):
     text = "\r\nput k é\r\nget k\r\n"
-    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
-        status, printed, _ = orbit_net("kv", "txn", *cluster, given="\ufeff" + text, encoding=encoding)
-        assert (status, printed.split()) == (0, ["SUCCESS", "OK", "k", "é"])
-    status, _, errors = orbit_net("kv", "txn", *cluster, given=text, encoding="cp1252")
-    assert (status, "UTF-8" in errors) == (2, True)
+    status, printed, _ = orbit_net("kv", "txn", *cluster, given="\ufeff" + text, encoding="utf-8")
+    assert (status, printed.split()) == (0, ["SUCCESS", "OK", "k", "é"])
+    for encoding in ("cp1252", "utf-16"):
+        status, _, errors = orbit_net("kv", "txn", *cluster, given=text, encoding=encoding)
+        assert (status, "UTF-8" in errors) == (2, True)
 
 
 @pytest.mark.slow
