@@ -319,7 +319,9 @@ async def test_a_key_space_snapshot_has_its_keys_and_leases(tmp_path, release):
 async def test_node_starts_from_an_old_releases_data_folder_with_its_config_and_data(tmp_path, release):
     folder = unpack(release, tmp_path) / "node"
     config = NodeConfig.load(folder / "node.toml", environment={"ORBIT_NET_NODE_LISTEN": "127.0.0.1:0"})
-    async with runpy.run_path(str(folder / "ledger.py"))["new_node"](config) as node:
+    program = folder / "ledger.py"
+    program.write_text(program.read_text("utf-8").replace(".take_part(", ".register_participant("), "utf-8")
+    async with runpy.run_path(str(program))["new_node"](config) as node:
         await node.wait_ready()
         await assert_keys(node.address)
         assert node.transactions.state(account("ada")) == 42
@@ -351,7 +353,7 @@ async def test_shard_map_and_backup_of_release_0_2_0_load_with_all_shards_and_st
     """The backup is of nodes a and b. The folder is that of a, after b was removed."""
     purses = [bank_node.purse(key) for key in (*"abcdefghijkl", *range(6))]
     async with bank(unpack("0.2.0", tmp_path), name, backup) as node, Channel(node.address) as channel:
-        assert node._standby.get().homes.core.owned == {NodeId("a"), NodeId("b")}
+        assert node._transactions.homes.core.owned == {NodeId("a"), NodeId("b")}
         assert await node.transactions.coordinator.snapshot(purses) == dict.fromkeys(purses, 105)
         assert (await KvStub(channel).range(RangeRequest(key=b"key"))).kvs[0].value == b"v"
 

@@ -4,12 +4,24 @@ import tarfile
 from contextlib import closing
 from pathlib import Path
 
-from orbit_net._cluster.wal.files import CustomSyncFiles
+from orbit_net._cluster.wal import LocalFiles
 from orbit_net.raft import DurableStorage
 from orbit_net.transactions import DiskLog, DiskVoteLog
 
 DATA = Path(__file__).parents[1] / "releases" / "data"
-UNSYNCED = CustomSyncFiles(lambda descriptor: None)
+
+
+class _UnsyncedFiles(LocalFiles):
+    def open(self, path, *, create=False):
+        file = super().open(path, create=create)
+        file.sync = lambda: None
+        return file
+
+    def sync_directory(self, path):
+        pass
+
+
+UNSYNCED = _UnsyncedFiles()
 """The local disk without waiting for it."""
 
 

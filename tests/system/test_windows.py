@@ -20,7 +20,7 @@ from anyio.from_thread import start_blocking_portal
 from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
 from orbit_net._cluster.node.configuration.kinds import FilePath
 from orbit_net._cluster.wal import LocalFiles
-from orbit_net._cluster.wal.files import CustomSyncFiles, full_sync
+from orbit_net._cluster.wal.files import full_sync
 from orbit_net._cluster.wal.record_log import RecordLog
 from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net._tools.cli.schema.requests import open_input
@@ -324,9 +324,10 @@ def test_rename_succeeds_if_the_target_is_open_for_a_moment(tmp_path, monkeypatc
     assert (tmp_path / "old").read_bytes() == b"new"
 
 
-def test_directory_sync_reaches_the_file_system(tmp_path):
+def test_directory_sync_reaches_the_file_system(tmp_path, monkeypatch):
     synced = []
-    CustomSyncFiles(lambda descriptor: synced.append(full_sync(descriptor))).sync_directory(tmp_path)
+    monkeypatch.setattr("orbit_net._cluster.wal.files.full_sync", lambda each: synced.append(full_sync(each)))
+    LocalFiles().sync_directory(tmp_path)
     assert len(synced) == 1
 
 

@@ -17,8 +17,8 @@ import anyio
 
 from orbit_net._base.log.escape import printable
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._cluster.raft.consensus import node_of
 from orbit_net._cluster.raft.core.tracker import Replication
-from orbit_net._cluster.raft.internals import internals_of
 from orbit_net._cluster.raft.state_machine import check_state_machine
 from orbit_net.errors import ConfigurationError, NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, RaftError
 from orbit_net.model import NodeId
@@ -92,14 +92,14 @@ class GroupMember:
         if isinstance(self.raft, _LoneVoter):
             self.raft.peers = topology.addresses
         self.service = RaftService(self.raft)
-        self._internals = internals_of(self.raft)
-        self._internals.checks_members = False  # _watch reports each difference, by the name of the node's argument
+        self.node = node_of(self.raft)
+        self.node.checks_members = False  # _watch reports each difference, by the name of the node's argument
         # The other peers of a lone voter never vote. They hold up the founding until they have confirmed.
-        self._internals.founders = frozenset(map(str, topology.addresses)) if self._is_lone else self._voters
+        self.node.founders = frozenset(map(str, topology.addresses)) if self._is_lone else self._voters
 
     @property
     def _has_log(self) -> bool:
-        return self._internals.started().core.log.last_index > 0
+        return self.node.started().core.log.last_index > 0
 
     @property
     def _is_voter(self) -> bool:
@@ -117,12 +117,12 @@ class GroupMember:
 
     async def run(self) -> None:
         """Found the group if that is due, and watch it until cancelled. Raises :class:`ConfigurationError`."""
-        driver = self._internals.started()
+        driver = self.node.started()
         if self._is_lone and not self._has_log:
             await self._confirm_no_group()
-            driver.core_internals.bootstrap.founders = self._voters
+            driver.core.bootstrap.founders = self._voters
         if not self._has_log or driver.core.log.voters == {driver.core.id}:  # there is no leader to wait for
-            driver.in_next_turn(driver.core_internals.timer.expire)
+            driver.in_next_turn(driver.core.timer.expire)
         await self._watch()
 
     async def _confirm_no_group(self) -> None:
@@ -145,7 +145,7 @@ class GroupMember:
 
     async def _watch(self) -> None:
         """Log for whom an empty node waits, and each difference between ``voters`` and the stored members."""
-        driver = self._internals.started()
+        driver = self.node.started()
         founding, reported = LogRateLimiter(OUTAGE, patience=_FOUNDING_TIME), self._voters
         while not driver.stopped:
             stored = driver.core.log.membership.voters
@@ -159,7 +159,7 @@ class GroupMember:
             await anyio.sleep(_INTERVAL)
 
     def _report_empty_log(self) -> None:
-        bootstrap = self._internals.started().core_internals.bootstrap
+        bootstrap = self.node.started().core.bootstrap
         _log.warning(
             "%s has an empty log, and founds no Raft group unless all voters respond with empty logs: waiting for %s. "
             "Start them, or pass voters= if some peers run no Raft. If their group exists and lacks this node, call "
@@ -203,7 +203,7 @@ class GroupMember:
                 await self.raft.transfer_leadership()
 
     def _has_other_majority(self) -> bool:
-        core = self._internals.started().core
+        core = self.node.started().core
         connected = {peer for peer, progress in core.progress.items() if progress.state is Replication.REPLICATE}
         return 2 * len(connected & core.log.voters) > len(core.log.voters)
 

@@ -364,7 +364,7 @@ class EmbeddedNode(Openable):
     async def aclose(self) -> None:
         """Hand over the Raft leadership, give open calls 30 s, and stop. A cancellation skips the wait for calls."""
         self._check_loop("a node")
-        event_handler = None if self._group is None else self._group.raft._tasks.caller()  # noqa: SLF001 - not public
+        event_handler = None if self._group is None else self._group.node.caller()
         await run_close(self._aclose, self.server._caller() or event_handler)  # noqa: SLF001 - not public
 
     async def _aclose(self) -> None:

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.home_record import Home, Record
+from orbit_net._cluster.homes.record import Home, Record
 from orbit_net._cluster.model.key import forms_of
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, NodeId
@@ -70,7 +70,7 @@ class HomesCore:
         self.used = False
         """Whether the vote log is on disk and has states."""
         self.views: dict[NodeId, View | None] = {}
-        """None for a node that keeps no record: an earlier release, or Orbit-RS."""
+        """None for a node that keeps no record: Orbit-RS."""
         self._joins = joins
 
     @property
@@ -159,7 +159,7 @@ class HomesCore:
         if any(view.recorded or view.homes.keys() != self.peers for view in views):
             return None
         if self._joins and self.record.fresh and None in others:
-            return None  # the shards are those of the others' [peers], which an earlier release does not report
+            return None  # the shards are those of the others' [peers], which Orbit-RS does not report
         # Beside a node that has states, an empty one may have lost its own.
         used = any(view.used for view in views)
         reported = {view.node: view.homes[view.node] for view in views if not (used and view.fresh)}
@@ -216,7 +216,7 @@ class HomesCore:
     def pending(self) -> str | None:
         """Return what the node waits for before it can use its log."""
         if self.record.fresh:
-            awaited = f"an answer from {names(self._unheard())}" if self._unheard() else "its peers to be upgraded"
+            awaited = f"an answer from {names(self._unheard())}" if self._unheard() else "a record from its peers"
             return f"{self.node.key} started with an empty node.data folder and waits for {awaited}"
         if self.record.unconfirmed:
             return f"{self.node.key} waits for another node to record its transaction log"

@@ -33,7 +33,7 @@ class StoreService(Service):
     async def status(self, request: Any) -> dict[str, Any]:
         leader, status = self._consensus.get_leader(), self._consensus.status()
         known = {"leader": leader and leader.key, "term": status.term, "applied": status.applied}
-        return {**known, "newcomers": sorted(self._consensus.newcomers)}
+        return {**known, "newcomers": sorted(self._consensus.catching_up)}
 
     def __mapping__(self) -> dict[str, Handler]:
         methods = {_PUT: self.put, _GET: self.get, _STATUS: self.status}

@@ -96,7 +96,7 @@ async def test_node_follows_an_unlisted_leader_only_after_its_own_leader_is_sile
         config = RaftConfig(election_timeout=(1.0, 2.0), heartbeat_interval=0.1)
         learner = await cluster.start("b", security=SECURITY, config=config)
         await leader.consensus.add_node(B, learner.address, learner=True)
-        timer = learner.consensus._driver.core._timer
+        timer = learner.consensus._node.driver.core.timer
         await until(lambda: learner.consensus.recognition.lists(B) and timer.recent)
         request = AppendEntriesRequestProto(term=leader.consensus.get_current_term() + 1, leader_id="new")
         metadata = leader.consensus.recognition.metadata

@@ -45,7 +45,7 @@ async def test_majority_of_empty_nodes_founds_no_group_beside_a_voter_that_is_do
         await values(old).put("old", "data")
     async with member("b", peers, tmp_path) as b, member("c", peers, tmp_path) as c:
         assert "default:a" in await logged(caplog, "founds no Raft group")
-        silent = [node.raft._orbit_internals.driver.core_internals.bootstrap for node in (b, c)]
+        silent = [node.raft._node.driver.core.bootstrap for node in (b, c)]
         await until(lambda: all(each.silent == {"default:a"} for each in silent))  # two elections have failed
         assert [(node.raft.status().last_index, is_ready(node)) for node in (b, c)] == [(0, False)] * 2
 

@@ -186,7 +186,7 @@ def test_invoke_command_names_the_pending_method_while_waiting_and_on_timeout(op
 
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
 @pytest.mark.slow
-def test_invoke_and_status_commands_work_with_any_stdout_encoding(encoding, operated, monkeypatch):
+def test_invoke_and_status_commands_write_utf8_whatever_the_locale(encoding, operated, monkeypatch):
     monkeypatch.setattr(sys, "stdout", output := io.TextIOWrapper(io.BytesIO(), encoding))
     as_in_an_ascii_locale = '["Zoë 文"]'.encode().decode("ascii", "surrogateescape")
     assert main(["invoke", "--plaintext", operated.address, "Parrot/x", "say", as_in_an_ascii_locale]) == 0

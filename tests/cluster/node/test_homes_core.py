@@ -6,9 +6,9 @@ from itertools import permutations
 import pytest
 
 from orbit_net._cluster.directory.placement import choose
-from orbit_net._cluster.home_record import Record
 from orbit_net._cluster.homes.core import MEMORY, HomesCore, merge_states, shards_of
 from orbit_net._cluster.homes.encoding import decode_states, encode_states, view_from_proto, view_to_proto
+from orbit_net._cluster.homes.record import Record
 from orbit_net._cluster.transactions.transaction_id import as_text
 from orbit_net.errors import DecodeError, TransactionRefused
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
@@ -132,7 +132,7 @@ def test_joining_node_waits_for_older_peers_to_be_upgraded_before_taking_a_shard
     d = core("d", 40, "ad", joins=True)
     d.views[A] = None
     d.record = d.advance(d.peers)
-    assert "waits for its peers to be upgraded" in d.pending()
+    assert "waits for a record from its peers" in d.pending()
 
 
 def test_nodes_with_data_and_different_peer_lists_both_report_the_mismatch():

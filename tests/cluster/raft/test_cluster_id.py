@@ -63,8 +63,8 @@ def test_empty_raft_node_that_has_seen_a_peers_log_never_bootstraps_a_cluster():
     assert [net[name].log.last_index for name in "bc"] == [0, 0]
 
 
-def test_rejection_by_a_raft_node_of_the_previous_release_prevents_bootstrap():
-    """It does not set ``has_log``."""
+def test_rejection_by_a_node_that_does_not_report_its_log_prevents_bootstrap():
+    """Orbit-RS does not set ``has_log``."""
     net = survivor_and_two_empty_nodes()
     pre_vote(net, "b", "c")
     net["b"].step(VoteResponse(0, "a", "b", granted=False, pre_vote=True))
@@ -140,7 +140,7 @@ async def test_node_stops_when_its_members_have_another_cluster_id(entries, secu
         before = storage.load().entries
         old = (await cluster.start("a", "abc", storage=storage, security=security)).consensus
         await until(lambda: old.recognition.refused)
-        old._driver.core._campaign()
+        old._node.driver.core._campaign()
         with pytest.raises(RaftError, match="cluster ID mismatch: the members default:b, default:c belong to another"):
             await old.wait_stopped()
         assert storage.load().entries == before
@@ -174,9 +174,9 @@ async def test_empty_nodes_join_the_surviving_member_instead_of_bootstrapping(ca
     async with running("") as cluster:
         survivor = await cluster.start("a", "abc", storage=stored(FOUNDED, None))
         empty = [(await cluster.start(name, "abc")).consensus for name in "bc"]
-        core = empty[0]._driver.core
+        core = empty[0]._node.driver.core
         for _ in range(20 * core.config.election_ticks):
-            core._timer.tick(leads=False)
+            core.timer.tick(leads=False)
         await until(lambda: "does not found a cluster, because default:a has one" in caplog.text)
         stand(survivor.consensus)
         with anyio.fail_after(30):

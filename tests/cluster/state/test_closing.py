@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import anyio
 import pytest
 
-from orbit_net._cluster.raft import consensus
+from orbit_net._cluster.raft import node as raft_node
 from orbit_net._cluster.state import sqlite
 from orbit_net._cluster.state.sql import SqlBackend
 from orbit_net.errors import StorageError
@@ -88,7 +88,7 @@ async def test_asyncio_cancellation_of_an_opening_node_waits_for_recovery_unless
 ):
     if anyio_backend_name != "asyncio":
         pytest.skip("not applicable: trio has only cancel scopes")
-    monkeypatch.setattr(consensus, "recover", stall := Stall(Mock() if hangs else consensus.recover))
+    monkeypatch.setattr(raft_node, "recover", stall := Stall(Mock() if hangs else raft_node.recover))
     monkeypatch.setattr("orbit_net._base.aio.threads._FINISH_TIMEOUT", 0.01 if hangs else HANG)
     config = NodeConfig.load(node={"name": "a", "listen": "127.0.0.1:0", "data": tmp_path, "raft": True})
     opening = asyncio.create_task(OrbitNode(config).open())

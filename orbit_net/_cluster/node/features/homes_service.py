@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
+_EXPOSED: Final = "they may read, move and discard all transactional state"
 _POLL: Final = 0.01
 _QUIESCE: Final = 1.0
 """Seconds that running transactions get before a backup rejects their votes."""
@@ -71,6 +72,8 @@ class HomesService(HomesServiceBase):
         self, parts: NodeParts, operators: OperatorService, homes: HomeDirectory, transactions: TransactionNode
     ) -> None:
         security = parts.config.security
+        self.exposed = _EXPOSED if security is None else None
+        """The server's warning if unauthenticated peers can reach this service."""
         self._parts = parts
         self._homes = homes
         self._transactions = transactions
@@ -161,7 +164,7 @@ class HomesService(HomesServiceBase):
         if not core.record.homes or core.views.get(target) is None:
             raise ClusterError(
                 "cannot move transactional state: the cluster has not recorded yet which node stores each shard; "
-                "start and upgrade all nodes in [peers] first"
+                "start all nodes in [peers] first"
             )
         async with self._receiving:  # shards that arrived after the export would move without their states
             with homes.frozen():

@@ -63,7 +63,7 @@ def broken_links(reports: Sequence[GetReportResponse]) -> list[BrokenLink]:
 
 
 def is_cut_off(report: GetReportResponse, leading: RaftReport | None) -> bool:
-    """Return whether a member of Raft has long known no leader, although there is one. Every release reports that."""
+    """Return whether a member of Raft has long known no leader, although there is one."""
     if leading is None or report.raft is None or report.raft.leader or not _is_settled(report):
         return False
     # During a normal election a node stays ready.
@@ -76,7 +76,7 @@ def address_warnings(report: GetReportResponse, leading: RaftReport | None) -> l
         return []
     names_at: dict[str, list[str]] = {}
     for member in leading.members:
-        if member.address:  # older releases report none
+        if member.address:  # the leader may know none
             names_at.setdefault(member.address, []).append(member.node_id)
     warnings = []
     for address, names in names_at.items():

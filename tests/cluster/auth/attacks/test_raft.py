@@ -92,7 +92,7 @@ async def test_outsider_cannot_win_a_vote_by_faking_a_leadership_transfer(securi
 async def test_outsider_cannot_add_itself_as_a_voter_with_a_forged_entry(security, name):
     members = Membership.of([f"default:{node}" for node in "abcm"], (), {"default:m": "127.0.0.1:9"})
     async with attacked(security) as scene:
-        log = scene.victim.consensus._driver.core.log
+        log = scene.victim.consensus._node.driver.core.log
         prev = {"prev_log_index": log.last_index, "prev_log_term": log.last_term}
         entry = LogEntryProto(term=9, index=log.last_index + 1, membership=encode_membership(members))
         request = heartbeat(name, 9, entries=[entry], leader_commit=entry.index, **prev)
@@ -127,14 +127,14 @@ async def test_append_with_a_wrong_or_malformed_cluster_id_is_denied(security):
             answer = await scene.call(scene.stub.append_entries, heartbeat("a", 9), metadata=metadata)
             assert answer is Status.PERMISSION_DENIED
         # The others are asked whether it is right when this node stands for election, and they say no.
-        cluster_id = scene.victim.consensus._driver.core.cluster_id
+        cluster_id = scene.victim.consensus._node.driver.core.cluster_id
         cluster_id.confirm(0)
         assert not cluster_id.includes(1)
 
 
 async def test_responses_to_an_outsider_never_reveal_the_cluster_id(security):
     async with attacked(security) as scene:
-        number = scene.victim.consensus._driver.core.cluster_id.number
+        number = scene.victim.consensus._node.driver.core.cluster_id.number
         assert number > 0
         answers = [
             await scene.call(scene.stub.request_vote, VoteRequestProto(term=9, candidate_id="a", claim=5)),

@@ -139,7 +139,7 @@ class Liar:
 
 async def lie(scene, seed, times, **options):
     """Say ``times`` things to the victim, by each of its calls."""
-    liar = Liar(seed, scene.victim.consensus._driver.core)
+    liar = Liar(seed, scene.victim.consensus._node.driver.core)
     for _ in range(times):
         try:
             match liar.random.randrange(6):
@@ -177,11 +177,11 @@ async def test_fuzzed_raft_messages_with_the_cluster_id_never_crash_the_process(
         leader = await cluster.leader()
         await leader.kv.put("money", 100)
         await until(lambda: all(member.store.values == {"money": 100} for member in cluster))
-        number = leader.consensus._driver.core.cluster_id.number
+        number = leader.consensus._node.driver.core.cluster_id.number
         async with Channel(cluster["b"].address) as channel:
             scene = Scene(cluster, RaftConsensusStub(channel))
             await lie(scene, seed, 300, metadata={"orbit-raft-cluster": str(number)})
         for member in cluster:
-            driver = member.consensus._driver
+            driver = member.consensus._node.driver
             assert driver.core.term < 2**62
             assert isinstance(driver.failure, MachineFailed | None)

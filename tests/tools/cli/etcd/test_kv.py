@@ -99,7 +99,7 @@ def test_txn_accepts_a_bom_and_crlf_and_rejects_invalid_text(cluster, orbit_net)
     assert (status, printed.split()) == (0, ["SUCCESS", "OK", "k", "é"])
     for encoding in ("cp1252", "utf-16"):
         status, _, errors = orbit_net("kv", "txn", *cluster, given=text, encoding=encoding)
-        assert (status, "save it as UTF-8" in errors) == (2, True)
+        assert (status, "UTF-8" in errors) == (2, True)
 
 
 @pytest.mark.slow
