@@ -64,7 +64,7 @@ from orbit_net.transactions import (
 )
 
 # Only the parts that do the work are loaded on first use, and from the modules that define them. Values and stubs are
-# not: pydantic looks their types up in the namespace, and a first use inside mock.patch would keep the mock.
+# not: pydantic looks their types up in the namespace.
 if TYPE_CHECKING:
     from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService, current_message
     from orbit_net._cluster.node.health_service import OrbitHealthService
@@ -72,10 +72,7 @@ if TYPE_CHECKING:
     from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport
     from orbit_net._cluster.raft.service import start_raft_server
     from orbit_net._cluster.raft.transport import RaftTransport
-    from orbit_net._cluster.transactions.convert import (
-        TransactionMessageConverter,  # noqa: F401 - not public here, but programs may import it
-        convert_message_to_proto,
-    )
+    from orbit_net._cluster.transactions.convert import convert_message_to_proto
     from orbit_net._cluster.transactions.sending.grpc_transport import GrpcTransactionMessageSender
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -87,7 +84,7 @@ else:
             "orbit_net._cluster.raft.sending.grpc_transport": ["GrpcRaftTransport"],
             "orbit_net._cluster.raft.service": ["start_raft_server"],
             "orbit_net._cluster.raft.transport": ["RaftTransport"],
-            "orbit_net._cluster.transactions.convert": ["convert_message_to_proto", "TransactionMessageConverter"],
+            "orbit_net._cluster.transactions.convert": ["convert_message_to_proto"],
             "orbit_net._cluster.transactions.sending.grpc_transport": ["GrpcTransactionMessageSender"],
         },
     )

@@ -1,8 +1,7 @@
 """The file ``.node.json``, which names the node that first used a folder.
 
 The participants' log does not say whose it is. With another node's folder, a node serves its own participants in their
-initial state. A different name is only a warning, because a node may be renamed and keep its folder. Earlier releases
-ignore the file, since its name starts with a dot.
+initial state. A different name is only a warning, because a node may be renamed and keep its folder.
 
 An ``EmbeddedNode`` has the same file in its data folder, and refuses another name.
 """

@@ -34,9 +34,6 @@ _RESOLVER: Final = (
 )
 """A program that names the node of each message needs only the first."""
 
-_REPLACEABLE: Final = frozenset({"claim", "resolve_addressable", "resolve_elsewhere"})
-"""The public methods that the variants for routing bypass."""
-
 _log: Final = logging.getLogger("orbit_net.directory")
 
 
@@ -47,13 +44,15 @@ class Lookup:
     :class:`ClusterError` for that lookup, or a default result in the methods that cannot raise.
     """
 
-    __slots__ = ("_caches", "_directory", "_failing", "leased")
+    __slots__ = ("_caches", "_directory", "_failing", "_reads_first", "leased")
 
     def __init__(self, directory: Directory | NodeResolver) -> None:
         self._directory: Any = directory
         self._failing = LogRateLimiter(OUTAGE)
         # A user's resolver needs only the two methods of :class:`NodeResolver`.
         self._caches = hasattr(directory, "cached_owner")
+        # The etcd directory has lookups for routing, which read before they use Raft.
+        self._reads_first = hasattr(directory, "_resolve_for_routing")
         self.leased = hasattr(directory, "claim")
         """Whether the directory has leases; see :class:`~orbit_net.directory.LeasedDirectory`."""
 
@@ -71,7 +70,7 @@ class Lookup:
 
     def _owner_query(self) -> Any:
         """Return the directory's method that resolves an actor."""
-        if self._has_routing_variants():
+        if self._reads_first:
             return self._directory._resolve_for_routing  # noqa: SLF001
         return self._directory.resolve_addressable
 
@@ -80,18 +79,10 @@ class Lookup:
 
         Unless a lookup has named this node as the owner (``is_expected``), None may be stale.
         """
-        if self._has_routing_variants():
+        if self._reads_first:
             claim = partial(self._directory._claim_for_routing, is_expected=is_expected)  # noqa: SLF001
             return await self._ask(claim, reference, _CLAIM)
         return await self._ask(self._directory.claim, reference, _CLAIM)
-
-    def _has_routing_variants(self) -> bool:
-        """Return whether the directory is a built-in one whose lookups have variants that avoid Raft.
-
-        A program that subclasses or wraps it, or replaces one of its lookups, expects calls of the public methods.
-        """
-        directory = self._directory
-        return "_resolve_for_routing" in vars(type(directory)) and _REPLACEABLE.isdisjoint(vars(directory))
 
     def incarnation_of(self, node_id: NodeId) -> int:
         """Return the ID of a node's current incarnation, or 0 if it is unknown or there are no leases."""

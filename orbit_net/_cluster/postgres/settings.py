@@ -12,7 +12,6 @@ from pathlib import Path
 from string import whitespace
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from orbit_net._base.text_files import encoding_of
 from orbit_net._cluster.postgres.connection_string import PARAMETERS, SSL_MODES, add, parse, unescape
 from orbit_net.errors import ConfigurationError
 
@@ -168,12 +167,9 @@ def _hosts(parameters: Mapping[str, str]) -> tuple[Host, ...]:
 def _lines(path: Path) -> Iterator[tuple[int, str]]:
     """Yield the lines that are neither empty nor comments, with their numbers."""
     try:
-        data = path.read_bytes()
-        text = data.decode(encoding_of(data), "surrogateescape")
+        text = path.read_bytes().decode("utf-8-sig", "surrogateescape")
     except OSError as error:
         raise ConfigurationError(f"cannot read {path}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise ConfigurationError(f"{path} is not valid UTF-16") from None
     for number, line in enumerate(re.split(r"\r*\n|\r", text), 1):
         if line.strip() and not line.lstrip().startswith("#"):
             yield number, line.lstrip()

@@ -117,9 +117,9 @@ async def test_operator_resolution_of_an_orbit_rs_transaction_survives_a_restart
         async with bank("a", there, directory=tmp_path) as a:
             there.coordinator.addresses["Account-a"] = a.target
             await there.coordinator.prepare(there.coordinator.begin(), TRANSFER[:1])
-            [identity] = a.participants.doubtful
+            [identity] = a.participants.in_doubt_transactions
             await a.participants.resolve(identity, commit=commit, reason="the node is gone")
-            assert a.participants.doubtful == []
+            assert a.participants.in_doubt_transactions == []
             [record] = [r for r in caplog.records if "the node is gone" in r.message]
             assert record.levelname == "WARNING"
             with pytest.raises(TransactionRefused, match="is not in doubt"):
@@ -133,7 +133,7 @@ async def test_operator_can_resolve_a_transaction_whose_coordinator_is_unreachab
     async with OrbitRsNode(participants={}) as there, bank("a", AWAY) as a:
         there.coordinator.addresses["Account-a"] = a.target
         await there.coordinator.prepare(there.coordinator.begin(), TRANSFER[:1])
-        [identity] = a.participants.doubtful
+        [identity] = a.participants.in_doubt_transactions
         await a.participants.resolve(identity, commit=True)
         assert a.state(account("a"))["balance"] == 70
 
@@ -146,4 +146,4 @@ async def test_operator_cannot_override_the_decision_of_a_reachable_coordinator(
         await a.participants.prepare(account("a"), identity, [operation])
         with pytest.raises(TransactionRefused, match="ABORTED"):
             await a.participants.resolve(identity, commit=True)
-        assert (a.participants.doubtful, a.state(account("a"))["balance"]) == ([], 100)
+        assert (a.participants.in_doubt_transactions, a.state(account("a"))["balance"]) == ([], 100)

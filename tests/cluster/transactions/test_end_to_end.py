@@ -275,7 +275,7 @@ async def test_lost_coordinator_log_leaves_participants_in_doubt_until_resolved(
         await until(lambda: len([r for r in caplog.records if re.search(told, r.getMessage())]) == 2)
         for name in "bc":
             participants = cluster.nodes[name].participants
-            [identity] = participants.doubtful
+            [identity] = participants.in_doubt_transactions
             await participants.resolve(identity, commit=True)
         assert (cluster.balance("b"), cluster.balance("c")) == (70, 130)
 

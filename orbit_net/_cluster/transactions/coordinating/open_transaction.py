@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import uuid4
 
-from orbit_net._base.deprecation import renamed_keywords
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.transactions.core.messages import TransactionOperation, TransactionState
@@ -73,7 +72,6 @@ class OpenTransaction:
     def state(self, state: TransactionState | None) -> None:
         self._state = state
 
-    @renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
     async def add_operation(
         self,
         target_actor: AddressableReference,

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar, cast
 
-from orbit_net._base.deprecation import RenamedMember, renamed_keywords
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
@@ -128,7 +127,6 @@ class TransactionVote(_RefusalMark):
 
 
 @set_module("orbit_net.transactions")
-@renamed_keywords(target="target_actor", data="operation_data", compensation="compensation_data")
 @dataclass(frozen=True, slots=True)
 class TransactionOperation:
     """One operation of a transaction, on one actor.
@@ -153,11 +151,6 @@ class TransactionOperation:
     compensation_data: Any = None
     data_text: str = field(init=False, repr=False, compare=False)
     compensation_text: str | None = field(init=False, repr=False, compare=False)
-
-    # Deprecated names.
-    target = RenamedMember("target_actor")
-    data = RenamedMember("operation_data")
-    compensation = RenamedMember("compensation_data")
 
     def __post_init__(self) -> None:
         self._check()

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
@@ -123,47 +122,14 @@ class StoredDecisions:
     """The contents of a two-phase commit coordinator's log.
 
     It has the commit decisions that are not yet acknowledged, and those that a participant could not apply. ``log_id``
-    is the log's random ID, and ``opened`` is how often the log has been opened, including this time.
+    is the log's random ID, and ``opened`` is how often the log has been opened, including this time. Only the
+    built-in logs have a ``history`` of finished commits.
     """
 
     log_id: int
     opened: int = 1
     decisions: Sequence[Decided | Failed] = ()
-
-    _history: ClassVar[LogHistory] = LogHistory()  # no argument: only the built-in logs set it, by with_history()
-
-    # Also readable as a sequence of decisions, for callers that expect a list from DecisionLog.load().
-
-    def __len__(self) -> int:
-        return len(self.decisions)
-
-    def __getitem__(self, index: int) -> Decided | Failed:
-        return self.decisions[index]
-
-    def __iter__(self) -> Iterator[Decided | Failed]:
-        return iter(self.decisions)
-
-
-def with_history(stored: StoredDecisions, history: LogHistory) -> StoredDecisions:
-    """Attach a log's history to its contents, and return those."""
-    object.__setattr__(stored, "_history", history)
-    return stored
-
-
-def history_of(stored: StoredDecisions) -> LogHistory:
-    """Return the history of a built-in log, or an empty one."""
-    return stored._history  # noqa: SLF001 - not public
-
-
-def stored_decisions(loaded: StoredDecisions | Iterable[Decided | Failed]) -> StoredDecisions:
-    """Return the result of a log's ``load()`` as :class:`StoredDecisions`.
-
-    A log that returns only its decisions has no ID. With ID 0, participants order its transactions by creation time.
-    """
-    if isinstance(loaded, StoredDecisions):
-        return loaded
-    warn_deprecated("a plain sequence of decisions", "StoredDecisions")
-    return StoredDecisions(0, decisions=tuple(loaded))
+    history: LogHistory = field(default=LogHistory(), kw_only=True, repr=False, compare=False)
 
 
 @set_module("orbit_net.transactions")
@@ -179,12 +145,3 @@ class Stored:
     votes: Sequence[Voted] = ()
     applied: Sequence[tuple[AddressableReference, TransactionId]] = ()
     horizons: Mapping[tuple[NodeId, int], int] = field(default_factory=dict)
-
-    def __post_init__(self) -> None:
-        # A key of `horizons` is a tuple (coordinator, log_id). The deprecated form is the coordinator's NodeId alone.
-        # It is converted to (coordinator, 0), where 0 stands for a decision log that has no ID.
-        given: Mapping[Any, int] = self.horizons
-        if not all(isinstance(key, tuple) for key in given):
-            warn_deprecated("Stored.horizons keyed by coordinator", "(coordinator, log_id)")
-            horizons = {key if isinstance(key, tuple) else (key, 0): horizon for key, horizon in given.items()}
-            object.__setattr__(self, "horizons", horizons)

@@ -2,7 +2,7 @@
 
 A no vote may stand for "sold out", but also for a lock timeout, an outage or a bug. Only the code that has called the
 program's own function can tell which, so it marks the vote or the error. The coordinator reports a marked reason as
-``TransactionAborted.refusal``. Whatever has no mark is no refusal, as from an earlier release or Orbit-RS.
+``TransactionAborted.refusal``. Whatever has no mark is no refusal, as from Orbit-RS.
 
 A second mark shows that a participant's database is down, so that a coordinator can wait for it instead of retrying.
 """

@@ -8,9 +8,8 @@ So before a node votes for such a participant while it has no state of it, it as
 votes no if one of them has the participant. A node marks the participant as in use before it asks. Of two concurrent
 first uses, at least one therefore sees the other.
 
-The question is a status query for the nil UUID. Earlier releases reject it like that for any unknown transaction. A
-node that does not answer counts as not having the participant, so that its outage fails no transactions of other nodes.
-For the same reason the query bypasses the sender's pool.
+The question is a status query for the nil UUID. A node that does not answer counts as not having the participant, so
+that its outage fails no transactions of other nodes. For the same reason the query bypasses the sender's pool.
 
 The check about doubles the CPU time of a participant's first transaction, and delays it by up to 1 s if a node is
 silent. A key such as ``"order-42"`` has one form, and needs no check. The check is off with a program's own sender, or

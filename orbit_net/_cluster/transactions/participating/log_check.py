@@ -6,9 +6,8 @@ hosts of an actor type before it first uses that type. If one of them has record
 votes and reads until it restarts.
 
 The question is the status query of :mod:`.key_forms`, with the ID of the vote log as its ``log_id``. The objection is
-:data:`OTHER_LOG`, which earlier releases never report. A node that does not respond has no objection, so that its
-outage fails no transactions of other nodes. Later votes ask it again, but wait for it only while this node has no state
-and no query to it has timed out.
+:data:`OTHER_LOG`. A node that does not respond has no objection, so that its outage fails no transactions of other
+nodes. Later votes ask it again, but wait for it only while this node has no state and no query to it has timed out.
 """
 
 from __future__ import annotations

@@ -102,7 +102,7 @@ class Inventory:
 class OfflineVoteLog(DiskVoteLog):
     """The vote log of a stopped node, with the export and import that :class:`Custody` has for a running one.
 
-    Each change blocks, and is one checkpoint. So it is atomic, and needs no record that earlier releases lack.
+    Each change blocks, and is one checkpoint. So it is atomic, and needs no record of its own.
     """
 
     def _check_usable(self) -> None:

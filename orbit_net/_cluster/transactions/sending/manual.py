@@ -10,7 +10,7 @@ restart. The node therefore reports only what its sender has seen:
 - otherwise UNKNOWN. The participant keeps its vote, logs a warning, and lets an operator resolve the transaction.
 
 Built-in participants abort after any Abort. A program's own do so only if the state says that the Abort went to every
-target, because the program may still send them Commit. A node of 0.8.0 never says so.
+target, because the program may still send them Commit.
 
 No timer aborts such a transaction. The abort would be in no log, so a Commit after a restart would take effect only on
 the participants that had not yet queried.

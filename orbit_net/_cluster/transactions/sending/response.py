@@ -1,7 +1,7 @@
 """Encodes and decodes each addressed actor's result in the responses of the gRPC transaction service.
 
 A participant's deliberate refusal of a Prepare (see :mod:`..core.refusals`) is a result that has both a ``reply`` and
-an ``error_message``. Earlier releases ignore the part that they would not have sent:
+an ``error_message``. One of the two only marks it as deliberate:
 
 - For a no vote, that is the ``error_message`` of a success.
 - For an exception, it is the reply, a status of ABORTED. A no vote in its place would spare the participant its Abort.

@@ -4,8 +4,8 @@ Without ``security``, a node accepts the first transaction of a decision log onl
 back (:class:`~.authorization.CoordinatorVerifier`). A draining coordinator could not be called, so its open calls could
 use no node that has just started, or that they have not used before.
 
-So when the drain starts, each listed node gets a Read for no actor. That causes the verification, and nothing else, on
-every release. The drain waits for it as for any other callback, and no longer.
+So when the drain starts, each listed node gets a Read for no actor. That causes the verification, and nothing else.
+The drain waits for it as for any other callback, and no longer.
 """
 
 from __future__ import annotations

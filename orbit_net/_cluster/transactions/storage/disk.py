@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
-from pathlib import Path
 from threading import Lock
-from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from orbit_net._base.deprecation import warn_deprecated
 from orbit_net._base.public import set_module
 from orbit_net._cluster.transactions.core.commits import first_number
-from orbit_net._cluster.transactions.core.records import (
-    DecisionRecord,
-    Finished,
-    KeptRecord,
-    Opened,
-    history_of,
-    with_history,
-)
+from orbit_net._cluster.transactions.core.records import DecisionRecord, Finished, KeptRecord, Opened
 from orbit_net._cluster.transactions.storage.encoding import decode_record, encode_record
 from orbit_net._cluster.transactions.storage.format1 import DECISION_TABLES, VOTE_TABLES, database_files, read_format1
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
@@ -31,6 +23,7 @@ from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
+    from pathlib import Path
     from random import Random
     from types import UnionType
 
@@ -69,6 +62,13 @@ class _Kind:
         """Return the directory of the log that replaces a database of format 1."""
         return database.with_name(self.name if database.name == f"{self.name}.db" else f"{database.name}.d")
 
+    def is_database(self, path: Path) -> bool:
+        """Return whether a path is that of a database of format 1, before or after its migration. Blocks."""
+        if os.path.isdir(path) or not path.name:
+            return False
+        has_files = any(os.path.isfile(path.with_name(name)) for name in database_files(path))
+        return has_files or os.path.isdir(self.directory_for(path))
+
 
 _DECISIONS: Final = _Kind("decisions", DecisionRecord, DECISION_TABLES, _DECISIONS_LOST)
 _VOTES: Final = _Kind("votes", KeptRecord, VOTE_TABLES, _VOTES_LOST)
@@ -86,7 +86,7 @@ class _Decisions(MemoryLog):
     """The contents of a decision log on disk, whose checkpoints keep the recent commits (see :mod:`.core.commits`).
 
     A checkpoint has a ``Finished`` record for each commit from the horizon on, so the lowest of them is the horizon
-    when it is read. Earlier releases ignore these records, and write none.
+    when it is read. A checkpoint without such records has its horizon at the next opening.
     """
 
     def records(self) -> Iterable[DecisionRecord]:
@@ -115,7 +115,8 @@ class _DiskRecords:
         self._content = content
         self._kind = kind
         self._files = files or LocalFiles()
-        self._log = RecordLog(directory, advice=kind.advice, files=self._files, random=random)
+        self._log_in = partial(RecordLog, advice=kind.advice, files=self._files, random=random)
+        self._log = self._log_in(directory)
         path = self._log.path
         # The database of format 1 that this log replaces.
         self._database = path.with_suffix(".db") if path.name == kind.name else None
@@ -124,6 +125,9 @@ class _DiskRecords:
 
     def _read(self) -> None:
         """Recover the contents. Raises :class:`StorageError`, or :class:`StorageCorrupted` for corruption."""
+        if self._kind.is_database(self._log.path):
+            self._database = self._log.path
+            self._log = self._log_in(self._kind.directory_for(self._database))
         check_folder(self._log.path, TRANSACTION_LOG, self._files)
         batches = self._log.load()
         try:
@@ -229,9 +233,11 @@ class DiskLog(_DiskRecords):
     Acknowledged writes are recovered, or :meth:`load` raises :class:`StorageCorrupted` with a remedy. ``writes`` counts
     the appended batches of records, each of which takes one ``fsync``. ``files`` and ``random`` are for simulations.
 
-    If ``directory`` is called ``decisions``, :meth:`load` migrates an earlier release's SQLite log ``decisions.db``
-    beside it, and keeps that file in the subfolder ``format-1``. A directory with a newer format, or with unknown files
-    and no log, is rejected with :class:`StorageError`.
+    If ``directory`` is called ``decisions``, :meth:`load` migrates an SQLite log ``decisions.db`` beside it, and keeps
+    that file in the subfolder ``format-1``. ``directory`` may also be the path of an SQLite log, before or after its
+    migration. The log of ``shop.db`` is then in ``shop.db.d``, and that of ``decisions.db`` in ``decisions``.
+
+    A directory with a newer format, or with unknown files and no log, is rejected with :class:`StorageError`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
@@ -250,7 +256,7 @@ class DiskLog(_DiskRecords):
         self._decisions.log_id = self._log.log_id
         stored = self._decisions.load()
         self._log.append([encode_record(Opened(stored.opened))])  # before any number of this opening is issued
-        return with_history(stored, replace(history_of(stored), is_migrated=self._is_migrated))
+        return replace(stored, history=replace(stored.history, is_migrated=self._is_migrated))
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
         """Append a two-phase commit coordinator's log records, such as commit decisions, to the log on disk.
@@ -264,8 +270,8 @@ class DiskLog(_DiskRecords):
 class DiskVoteLog(_DiskRecords):
     """The on-disk log of a node's two-phase commit participants: in-doubt votes, actor states and recent commits.
 
-    A commit is one atomic record. All states are also kept in memory. If ``directory`` is called ``votes``, an earlier
-    release's SQLite log ``votes.db`` beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
+    A commit is one atomic record. All states are also kept in memory. If ``directory`` is called ``votes``, an SQLite
+    log ``votes.db`` beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
@@ -288,14 +294,9 @@ class DiskVoteLog(_DiskRecords):
         self._write(records)
 
 
-_BUILT_IN_WRITES: Final = (DiskLog.write, DiskVoteLog.write)
-
-
-def is_built_in_write(write: object) -> bool:
-    """Return whether a log's ``write`` runs no code of the application: no override, no patch and no ``files``."""
-    if type(write) is not MethodType or write.__func__ not in _BUILT_IN_WRITES:
-        return False
-    return type(getattr(write.__self__, "_files", None)) is LocalFiles
+def is_built_in(log: object) -> bool:
+    """Return whether a log is a disk log on the local file system, which runs no code of the application."""
+    return type(log) in (DiskLog, DiskVoteLog) and type(getattr(log, "_files", None)) is LocalFiles
 
 
 def local_directory(log: object) -> Path | None:
@@ -303,31 +304,3 @@ def local_directory(log: object) -> Path | None:
     if isinstance(log, DiskVoteLog) and isinstance(log._files, LocalFiles):  # noqa: SLF001 - same module
         return log._log.path  # noqa: SLF001 - same module
     return None
-
-
-@set_module("orbit_net.transactions")
-class SqliteLog(DiskLog):
-    """Deprecated: a transaction coordinator's log on disk. Use :class:`DiskLog` instead.
-
-    It no longer uses SQLite: an existing database at ``path`` is migrated to a directory beside it. That directory is
-    ``decisions`` if the file is called ``decisions.db``, and otherwise the file's name plus ``.d``.
-    """
-
-    def __init__(self, path: Path | str) -> None:
-        warn_deprecated("SqliteLog", "DiskLog")
-        super().__init__(_DECISIONS.directory_for(Path(path)))
-        self._database = Path(path)
-
-
-@set_module("orbit_net.transactions")
-class SqliteVoteLog(DiskVoteLog):
-    """Deprecated: the transaction participants' log on disk. Use :class:`DiskVoteLog` instead.
-
-    It no longer uses SQLite: an existing database at ``path`` is migrated to a directory beside it. That directory is
-    ``votes`` if the file is called ``votes.db``, and otherwise the file's name plus ``.d``.
-    """
-
-    def __init__(self, path: Path | str) -> None:
-        warn_deprecated("SqliteVoteLog", "DiskVoteLog")
-        super().__init__(_VOTES.directory_for(Path(path)))
-        self._database = Path(path)

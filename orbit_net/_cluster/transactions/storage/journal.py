@@ -18,7 +18,7 @@ from orbit_net._base.aio.writer_thread import WriterThread
 from orbit_net._base.contracts import Method, completed, implements
 from orbit_net._base.validation import shown
 from orbit_net._cluster.transactions.core.effects import Effects
-from orbit_net._cluster.transactions.storage.disk import is_built_in_write
+from orbit_net._cluster.transactions.storage.disk import is_built_in
 from orbit_net._cluster.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._cluster.wal.stuck_writes import StuckWriteWatch, run_watched
 from orbit_net.errors import ConfigurationError, StorageError
@@ -205,7 +205,7 @@ class Journal(Generic[Record]):
             self._write(records)
 
         self._handed_over = records
-        if is_built_in_write(self._log.write):
+        if is_built_in(self._log):
             return self._thread.complete(write)
         return run_to_completion(raised_by, write)
 

@@ -19,7 +19,6 @@ from orbit_net._cluster.transactions.core.records import (
     StoredDecisions,
     Undone,
     Voted,
-    with_history,
 )
 
 if TYPE_CHECKING:
@@ -106,8 +105,8 @@ class MemoryLog:
     def load(self) -> StoredDecisions:
         """Return the ID of the coordinator's log, and the commit decisions that are not yet acknowledged."""
         self._opened += 1
-        stored = StoredDecisions(self.log_id, self._opened, tuple(self._decisions.values()))
-        return with_history(stored, LogHistory(self._commits.ids(), self._commits.horizon))
+        history = LogHistory(self._commits.ids(), self._commits.horizon)
+        return StoredDecisions(self.log_id, self._opened, tuple(self._decisions.values()), history=history)
 
     def records(self) -> Iterable[DecisionRecord]:
         """Return the shortest list of log records that rebuilds the coordinator's log, for a checkpoint."""

@@ -1,4 +1,4 @@
-"""Three small files beside a vote log. Earlier releases ignore them, since their names start with a dot.
+"""Three small files beside a vote log. Their names start with a dot, so that the check of the folder ignores them.
 
 ``.moving.json`` exists during a move of states, and has the ID of the vote log of each node that takes part.
 ``.pinned.json`` lists the actor types for which the program has chosen this node itself, with ``node=``.

@@ -152,7 +152,7 @@ async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
                 message = prepare(identity(name, log_id=number % 2, previous_attempts=FAR), account("b"))
                 assert await say(stub, name, message) is Status.PERMISSION_DENIED
         assert refused(cluster) == 300
-        assert cluster.nodes["b"].participants.doubtful == []
+        assert cluster.nodes["b"].participants.in_doubt_transactions == []
 
 
 @pytest.mark.slow(all_loops=True)
@@ -180,7 +180,7 @@ async def test_prepares_forged_for_a_down_coordinator_take_half_the_quota_and_ca
         await transfer(cluster.nodes["a"], account("b", 9), account("a"), 1)
         await cluster.start("c")
         participants = cluster.nodes["b"].participants
-        for forged in participants.doubtful:  # they look like those of a program that has restarted
+        for forged in participants.in_doubt_transactions:  # they look like those of a program that has restarted
             await participants.resolve(forged, commit=False)
         assert participants.in_doubt == 0
         assert [cluster.balance("b", number) for number in range(5)] == [100] * 5
@@ -205,7 +205,7 @@ async def test_outsider_cannot_commit_or_abort_an_in_doubt_transaction(secure):
         ):
             for name in ("mallory", "c", "b") + ("a",) * (secure is not None):
                 assert await say(stub, name, message) is Status.PERMISSION_DENIED
-        assert (participants.doubtful, cluster.balance("b")) == ([ours], 100)
+        assert (participants.in_doubt_transactions, cluster.balance("b")) == ([ours], 100)
         await participants.abort(account("b"), ours, "the test is over")
 
 

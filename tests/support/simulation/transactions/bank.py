@@ -167,7 +167,7 @@ class Bank:
         """Resolve stuck in-doubt transactions as an operator would, following the other participants."""
         for member in self.members.values():
             if member.host.up and member.serving:
-                for identity in member.participants.doubtful:
+                for identity in member.participants.in_doubt_transactions:
                     if self.members[identity.coordinator.key].leaves_in_doubt(identity):
                         member.host.spawn(self._resolve, member, identity)
         self.world.after(2.0, self._operate)

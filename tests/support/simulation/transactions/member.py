@@ -207,7 +207,7 @@ class Member:
         if coordinator.under_way or coordinator._waiters:
             left += [*coordinator._core.transactions.values(), *coordinator._waiters]
         if participants.in_doubt or participants._calls:
-            left += [*participants.doubtful, *participants._calls]
+            left += [*participants.in_doubt_transactions, *participants._calls]
         for table, nothing in (
             (coordinator._core._queues, "<ActorQueues of 0, 0 waiting>"),
             (participants._core._locks, "<LockTable, 0 held, 0 waiting>"),
