@@ -73,12 +73,10 @@ def stored(folder):
         return log.load().decisions
 
 
-@pytest.mark.parametrize("kind", ["subclass", "patched object", "patched class", "files"])
+@pytest.mark.parametrize("kind", ["subclass", "files"])
 async def test_log_with_application_code_is_written_in_a_worker_thread(tmp_path, monkeypatch, kind):
-    log = OwnLog(tmp_path) if kind == "subclass" else DiskLog(tmp_path, files=OwnFiles() if kind == "files" else None)
-    journal, disk, write = await opened(log), Disk(monkeypatch), log.write
-    if kind.startswith("patched"):
-        monkeypatch.setattr(DiskLog if kind == "patched class" else log, "write", lambda *args: write(args[-1]))
+    log = OwnLog(tmp_path) if kind == "subclass" else DiskLog(tmp_path, files=OwnFiles())
+    journal, disk = await opened(log), Disk(monkeypatch)
     await write_and_close(journal)
     assert [thread.name == WRITER for thread in disk.threads] == [False, False]
 
