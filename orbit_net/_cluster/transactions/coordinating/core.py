@@ -29,10 +29,7 @@ if TYPE_CHECKING:
 
 
 class DispatchedCore(CoordinatorCore):
-    """The core of a :class:`TransactionCoordinator`. Unlike its base class it is private, so it can gain methods.
-
-    It also uses what its ``dispatcher`` knows about the Prepares in flight.
-    """
+    """A :class:`CoordinatorCore` that also uses what its ``dispatcher`` knows about the Prepares in flight."""
 
     dispatcher: Dispatcher
 

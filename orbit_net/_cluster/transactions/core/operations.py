@@ -1,14 +1,4 @@
-"""Applies a transaction's operations to an actor's state, and detects an ``apply`` that forgot to return it.
-
-The program's ``apply`` function gets an actor's state, and returns the new state. A result of None is ambiguous:
-``apply`` may mean to delete the actor's data, or may just lack its ``return``. The two are distinguished by what has
-happened to the state that was passed in:
-
-- If ``apply`` has left it unchanged, None means deletion.
-- If ``apply`` has emptied it, None means deletion too, since no data is left to lose.
-- If ``apply`` has changed it in any other way, None is treated as a forgotten ``return``, and the invocation fails. A
-  program would not modify a state that it means to delete.
-"""
+"""Applies a transaction's operations to an actor's state."""
 
 from __future__ import annotations
 
@@ -20,15 +10,11 @@ from orbit_net._base.strict_json import read_json
 from orbit_net.errors import InvocationFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from orbit_net._cluster.transactions.behaviour import Behaviour
     from orbit_net._cluster.transactions.core.messages import TransactionOperation
 
-    OnDeletion = Callable[[Behaviour, TransactionOperation, bool], None]
-
-_MAX_COMPARED: Final = 1_000_000
-"""Characters of states that one transaction notes for an actor: about 10 ms. Later operations are not checked."""
 _CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
 """The JSON form of a key that is not a string. A state without such text needs no search."""
 
@@ -48,30 +34,23 @@ def converted_key(state: Any, text: str) -> str | None:
     return None
 
 
-def state_after(
-    behaviour: Behaviour, text: str, operations: Sequence[TransactionOperation], on_deletion: OnDeletion | None = None
-) -> Any:
+def state_after(behaviour: Behaviour, text: str, operations: Sequence[TransactionOperation]) -> Any:
     """Return the state that ``operations`` make of the JSON ``text``. Raises whatever the behaviour raises.
 
-    ``on_deletion`` gets each operation that deletes a state, and whether that state was checked for a change.
+    Raises :class:`InvocationFailed` if ``apply`` turns a state into None, which is what a forgotten ``return`` does.
     """
-    state, compared = read_json(text), 0
-    for position, operation in enumerate(operations):
-        # The first state can be read again. A later one need not be JSON, so its repr is noted.
-        before = repr(state) if position and compared < _MAX_COMPARED else ""
-        compared += len(before)
-        argument, state = state, completed("apply()", behaviour.apply(state, operation))
+    state = read_json(text)
+    for operation in operations:
+        given = state
+        state = completed("apply()", behaviour.apply(given, operation))
         if state is not None:
             continue
+        name = type(behaviour).__name__
         if not is_written(behaviour.apply):
-            raise InvocationFailed(f"{type(behaviour).__name__} lacks apply(state, operation)")
-        if not position:
-            before = repr(read_json(text))
-        if before and repr(argument) != before and argument not in ({}, []):
+            raise InvocationFailed(f"{name} lacks apply(state, operation)")
+        if given is not None:
             raise InvocationFailed(
-                "apply() changed its state in place and returned None; it must return the state. "
-                "To delete the state, return None without changing it"
+                f"{name}.apply() returned None; it must return the state on every path, even if that is unchanged. "
+                "To clear the state, return an empty value such as {}"
             )
-        if argument is not None and on_deletion is not None:
-            on_deletion(behaviour, operation, bool(before))
     return state

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.feature_settings import ParticipantConfig
 from orbit_net._cluster.transactions.coordinating.coordinator import coordinator_internals
+from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.records import Stored
-from orbit_net._cluster.transactions.participating.hosted_core import HostedCore
 from orbit_net._cluster.transactions.participating.participants import participants_internals
 from orbit_net._cluster.transactions.storage.disk import DiskVoteLog, local_directory
 from orbit_net.model import NodeId
@@ -108,8 +108,8 @@ class OfflineVoteLog(DiskVoteLog):
     def _check_usable(self) -> None:
         """Accept a log that is part of an unfinished move."""
 
-    def _core(self) -> HostedCore:
-        core = HostedCore(NodeId("offline"), ParticipantConfig(), {})
+    def _core(self) -> ParticipantCore:
+        core = ParticipantCore(NodeId("offline"), ParticipantConfig(), {})
         core.recover(self._votes.load(), 0.0)
         return core
 
