@@ -162,8 +162,6 @@ class TransactionConfig:
             retryable.
         max_transactions: Maximum unfinished transactions. Further ones are rejected.
         max_operations: Maximum operations in one transaction.
-        batch_messages: Batch messages on one stream for each node also if the resolver has no ``cached_owner``, which
-            the built-in ones have. That saves CPU, but interceptors see the stream instead of a call for each message.
     """
 
     timeout: Seconds = seconds(30.0)
@@ -174,7 +172,6 @@ class TransactionConfig:
     lock_timeout: Seconds = seconds(5.0)
     max_transactions: int = 1_000
     max_operations: int = 1_000
-    batch_messages: bool = False
 
     def __post_init__(self) -> None:
         settle(self, "timeout", "idle_timeout", "completion_timeout", "resend_initial", "resend_max", "lock_timeout")
@@ -184,7 +181,6 @@ class TransactionConfig:
                 f"it must be at most resend_max, {self.resend_max:g}"
             )
         wholes(self, "max_transactions", "max_operations")
-        instance("TransactionConfig.batch_messages", self.batch_messages, bool, optional=False)
 
 
 @set_module("orbit_net.transactions")

@@ -34,6 +34,12 @@ async def nothing():
     pass
 
 
+def without_streams(node):
+    """Have a node send only unary calls, as it does while no batching stream is open. Returns the node."""
+    node.sender._messenger._exchanges.find = lambda peer: None
+    return node
+
+
 class Resolver:
     """Has only the two methods of the owner's trait. Each lookup first awaits ``before(subject)``."""
 

@@ -250,7 +250,7 @@ class SharedLog(User):
 
     async def finds(self, key):
         """Ask the log, as another replica does."""
-        state = await self._node.coordinator._read(self._ids[key])
+        state = await self._node.coordinator._engine._read(self._ids[key])
         return state.kind in (StateKind.COMMITTING, StateKind.COMMITTED)
 
 

@@ -108,7 +108,7 @@ class Shop:
 
     async def stall(self, changes=TRANSFER, *, has_written, loses_response=False):
         """Start a transfer on ``one``, and stop its thread in the round that records the commit."""
-        log = self.one.coordinator._shared_log
+        log = self.one.coordinator._engine._shared_log
         run = log._run
 
         def stalling(work):
@@ -147,7 +147,7 @@ class Shop:
         """Start a replica in the fenced slot of the last transfer."""
         database.run(f"UPDATE orbit_slots SET seen = 'epoch' WHERE log_id = {self.id.log_id}")
         node = await self.start()
-        assert node.coordinator._core.log_id == self.id.log_id
+        assert node.coordinator._engine._core.log_id == self.id.log_id
         return node
 
     async def state(self, node):

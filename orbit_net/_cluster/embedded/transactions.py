@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.embedded.claims.agreement import Agreement
+from orbit_net._cluster.transactions.coordinating.coordinator import engine_of
 from orbit_net._cluster.transactions.placement.hosts_resolver import resolver_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.transactions import PostgresParticipant, TransactionNode
@@ -59,8 +60,9 @@ def _tolerate_outage_at_start(node: TransactionNode) -> None:
     """uvicorn and gunicorn stop all workers if one fails to start."""
     from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica  # noqa: PLC0415 - rarely used
 
-    assert isinstance(node.coordinator, CoordinatorReplica)
-    node.coordinator.tolerate_outage_at_start()
+    replica = engine_of(node.coordinator)
+    assert isinstance(replica, CoordinatorReplica)
+    replica.tolerate_outage_at_start()
 
 
 def _log_ids(replaces: str | None) -> tuple[int, ...]:

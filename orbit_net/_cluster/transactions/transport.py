@@ -27,7 +27,7 @@ from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from orbit_net.client import RetryPolicy, TransportConfig
     from orbit_net.errors import OrbitError
@@ -180,21 +180,6 @@ class Cancellable(Protocol):
 
     def cancel(self) -> None:
         """Cancel the operation. Does not block."""
-
-
-class BeginBroadcast(Protocol):
-    """The optional ``begin_broadcast`` method of a sender; see :class:`GrpcTransactionMessageSender`."""
-
-    def __call__(
-        self,
-        targets: Sequence[AddressableReference],
-        message: TransactionMessage,
-        take: Callable[[BroadcastResult | None], None],
-        *,
-        node: NodeId | None,
-        timeout: float,
-    ) -> Cancellable | None:
-        """Start a broadcast and return a handle that cancels it, or return None to decline."""
 
 
 @set_module("orbit_net.transactions")

@@ -1,4 +1,4 @@
-"""A bank node on ``TransactionNode``. The variant "own" has a resolver of its own, and sets ``batch_messages``."""
+"""A bank node on ``TransactionNode``. The variant "own" has a resolver of its own."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
         NodeInfo(NodeId(name), host, PORT, NodeCapabilities((f"Account-{name}",))) for name, host in place.hosts.items()
     ]
     resolver = _OwnResolver(nodes) if is_own else StaticNodeResolver(nodes)
-    config = TransactionConfig(lock_timeout=TIMEOUT, batch_messages=is_own)
+    config = TransactionConfig(lock_timeout=TIMEOUT)
     node = TransactionNode(NodeId(place.name), resolver, directory=place.folder, config=config)
     node.register(f"Account-{place.name}", _Account())
     async with node, Server([node.service]) as server:

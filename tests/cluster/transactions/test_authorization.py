@@ -357,10 +357,9 @@ async def test_2pc_participant_verifies_a_coordinator_again_after_its_log_is_rep
 
 
 async def test_2pc_prepare_from_the_local_coordinator_is_verified_without_a_network_query():
-    known, strange, by_hand = (TransactionId.generate(HERE) for _ in range(3))
+    known, strange = (TransactionId.generate(HERE) for _ in range(2))
     sender = Sender()
-    sender.by_hand = {by_hand: 1}
-    for identity, status in ((known, None), (strange, Status.PERMISSION_DENIED), (by_hand, None)):
+    for identity, status in ((known, None), (strange, Status.PERMISSION_DENIED)):
         gate = TransactionGate(HERE, listed(THERE), sender=sender)
         refusal = await verdict(gate, HERE, prepare(identity), coordinator=Coordinator(known))
         assert (refusal and refusal[0]) is status

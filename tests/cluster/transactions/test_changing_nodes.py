@@ -512,7 +512,7 @@ async def test_new_node_waits_for_each_other_node_once_and_asks_nothing_once_it_
     monkeypatch.setattr(log_check, "_TIMEOUT", 0.05 if is_hung else HANG)
     async with cluster(tmp_path, "abc", interceptors=[queries]) as node:
         assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
-        await until(lambda: not node.participants._log_check._queries)
+        await until(lambda: not node.participants._host._log_check._queries)
         monkeypatch.setattr(log_check, "_TIMEOUT", HANG)
         with anyio.fail_after(10):
             assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES

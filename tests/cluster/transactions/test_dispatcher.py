@@ -4,7 +4,6 @@ import anyio
 import pytest
 
 from orbit_net.errors import CallReset, TransactionAborted
-from orbit_net.model import NodeId
 from orbit_net.status import Status
 from orbit_net.transactions import (
     BroadcastResult,
@@ -14,17 +13,11 @@ from orbit_net.transactions import (
     Prepare,
     TransactionCoordinator,
 )
-from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, Resolver, run_transaction, running
+from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, run_transaction, running
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
 SLOW = 20
-
-
-@pytest.fixture(autouse=True)
-def cached_owners(monkeypatch):
-    """The batching stream needs a resolver with ``cached_owner``."""
-    monkeypatch.setattr(Resolver, "cached_owner", lambda self, actor: NodeId(actor.addressable_type), raising=False)
 
 
 @pytest.fixture(params=[0, 3], ids=["unary", "stream"])
@@ -118,12 +111,3 @@ async def test_own_broadcast_message_sees_every_message(way, monkeypatch):
                 async with coordinator.transaction() as transaction:
                     await transaction.add_operation(LEDGER, "add", 1)
     assert seen == [Prepare, Commit] * 5
-
-
-async def test_coordinator_opens_if_its_subclass_has_a_method_named_refused_commits():
-    class Subclass(TransactionCoordinator):
-        def refused_commits(self):
-            return []
-
-    async with GrpcTransactionMessageSender(APP, Resolver()) as sender, Subclass(APP, sender) as coordinator:
-        assert coordinator.serving

@@ -161,7 +161,7 @@ async def test_coordinator_crash_before_the_decision_aborts_after_restart():
         with pytest.raises(TransactionInDoubt, match="has failed"):
             await coordinator.begin_transaction()
         # They ask, and a coordinator that does not know what its log holds must not answer.
-        await until(lambda: cluster.nodes["b"].participants._core._timers[0][2].delay >= 0.16)
+        await until(lambda: cluster.nodes["b"].participants._host.core._timers[0][2].delay >= 0.16)
         assert cluster.nodes["b"].participants.in_doubt == cluster.nodes["c"].participants.in_doubt == 1
         await cluster.stop("a")
         logs.of["a"] = logs.of["a"][0].log, logs.of["a"][1]
@@ -435,7 +435,7 @@ async def test_participant_stays_in_doubt_and_warns_if_the_coordinator_is_unknow
         stranger = TransactionId.generate(NodeId("z"))
         one = cluster.nodes["a"].participants.find(account("a"))
         await one.prepare(stranger, [TransactionOperation("1", account("a"), "credit", {"amount": 1})], 1.0)
-        await until(lambda: cluster.nodes["a"].participants._core._timers[0][2].delay >= 0.16)
+        await until(lambda: cluster.nodes["a"].participants._host.core._timers[0][2].delay >= 0.16)
         assert [record.levelname for record in caplog.records if "NodeNotFound" in record.message] == ["WARNING"]
         assert cluster.nodes["a"].participants.in_doubt == 1
 

@@ -72,7 +72,7 @@ def every():
 
 
 def coordinator_busy(node):
-    phases = {transaction.phase.value for transaction in node.coordinator._core.transactions.values()}
+    phases = {transaction.phase.value for transaction in node.coordinator._engine._core.transactions.values()}
     return phases - {"active"}
 
 

@@ -98,14 +98,14 @@ async def sending(node, **config):
 
 async def opened(sender, *nodes):
     """Wait until there are streams to some nodes."""
-    exchanges = sender._exchanges
+    exchanges = sender._messenger._exchanges
     await until(lambda: None not in [exchanges.find(node) for node in nodes or (THERE,)])
 
 
 def begun(sender, message, timeout=5.0, targets=(A, B)):
     """Begin a broadcast; return it, and where its result will be."""
     results = []
-    return sender.begin_broadcast(targets, message, results.append, timeout=timeout), results
+    return sender._messenger.post(targets, message, results.append, timeout=timeout), results
 
 
 async def said(sender, message, **options):
@@ -236,7 +236,7 @@ async def test_response_to_an_unknown_request_closes_the_2pc_message_stream():
     async with sending(node) as sender:
         result = await said(sender, PREPARE)
         assert result.failed.keys() | set(result.succeeded) == {A, B}
-        assert sender._exchanges.find(THERE) is None
+        assert sender._messenger._exchanges.find(THERE) is None
 
 
 async def test_cancelled_stream_request_calls_its_callback_only_once():
@@ -274,7 +274,7 @@ async def test_large_unlogged_or_excess_2pc_messages_bypass_the_batching_stream(
 async def test_peer_without_the_2pc_streaming_rpc_is_probed_once_and_gets_unary_calls():
     async with sending(Node()) as sender:
         assert begun(sender, PREPARE) == (None, [])
-        await until(lambda: sender._exchanges._again)
+        await until(lambda: sender._messenger._exchanges._again)
         for _ in range(5):
             assert begun(sender, PREPARE) == (None, [])
             assert (await sender.broadcast_message([A, B], PREPARE)).succeeded == (A, B)

@@ -8,6 +8,7 @@ import anyio
 import pytest
 
 from orbit_net import orbit_rs as orbit
+from orbit_net._cluster.transactions.sending.messenger import Messenger
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted
 from support.by_hand import is_yes, prepare_of, run_transaction, running
@@ -81,10 +82,8 @@ async def test_only_one_of_two_concurrent_first_uses_commits():
 
 
 async def test_program_with_one_form_needs_few_requests_and_only_for_first_uses(caplog, monkeypatch):
-    queries, query = [], orbit.GrpcTransactionMessageSender._query_beside_pool
-    monkeypatch.setattr(
-        orbit.GrpcTransactionMessageSender, "_query_beside_pool", lambda *given: queries.append(1) or query(*given)
-    )
+    queries, query = [], Messenger.query
+    monkeypatch.setattr(Messenger, "query", lambda *given: queries.append(1) or query(*given))
     changes = {account(orbit.Int64Key(number)): -1 for number in range(60)}
     async with cluster() as world:
         totals = []

@@ -18,7 +18,6 @@ from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork
 from orbit_net.transactions import (
     ParticipantRegistry,
-    TransactionConfig,
     TransactionId,
     TransactionNode,
     TransactionOperation,
@@ -26,6 +25,7 @@ from orbit_net.transactions import (
     TransactionVote,
     TransactionVoteConverter,
 )
+from support.by_hand import without_streams
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -131,8 +131,9 @@ async def running(*, batches=True, **pool_options):
             services = {"own": TransactionService(NodeId("own"), registry)}
             for name, account in world.accounts.items():
                 pool = await stack.enter_async_context(ConnectionPool(connector=world.network.connect, **pool_options))
-                config = TransactionConfig(batch_messages=batches)
-                node = world.nodes[name] = TransactionNode(NodeId(name), world.resolver, pool=pool, config=config)
+                node = world.nodes[name] = TransactionNode(NodeId(name), world.resolver, pool=pool)
+                if not batches:
+                    without_streams(node)
                 for kind in "abc":
                     node.register(kind, account)
                 services[name] = (await stack.enter_async_context(node)).service

@@ -144,16 +144,6 @@ async def test_invalid_target_of_a_long_list_is_rejected_before_any_commit():
     assert registry.find(ACTORS[0]).commits == 0
 
 
-@pytest.mark.parametrize("on_class", [False, True])
-async def test_replaced_find_of_a_registry_is_called_for_each_target(on_class):
-    registry = ParticipantRegistry()
-    service = service_with(registry, Participant())
-    with mock.patch.object(ParticipantRegistry if on_class else registry, "find", autospec=True) as find:
-        find.return_value = participant = Participant()
-        await service.broadcast_transaction_message(request_for(ACTORS))
-    assert find.call_count == participant.commits == len(ACTORS)
-
-
 async def test_mock_of_the_stub_sees_the_whole_request_and_supplies_the_results():
     resolver = mock.Mock(spec=["resolve_node", "resolve_addressable"])
     resolver.resolve_node = mock.AsyncMock(return_value="127.0.0.1:1")

@@ -155,7 +155,7 @@ async def test_participant_is_released_soon_after_its_coordinator_has_crashed(ea
                 await run_transaction(world.nodes["app"], {LEDGER: 1})
             world.tasks.start_soon(transact)
             await anyio.sleep(1)
-            monkeypatch.setattr(world.nodes["app"].coordinator._dispatcher, "send_finally", send_nothing)
+            monkeypatch.setattr(world.nodes["app"].coordinator._engine._dispatcher, "send_finally", send_nothing)
             await world.restart("app", downtime=2)
             assert table.held
             await anyio.sleep(20)

@@ -7,9 +7,20 @@ import anyio
 import pytest
 
 from orbit_net.errors import InvocationFailed, TransactionAborted, TransactionRefused
-from orbit_net.transactions import Abort, TransactionConfig, TransactionVote
+from orbit_net.transactions import Abort, TransactionVote
 from support import txnet
-from support.by_hand import CHECKING, LEDGER, SAVINGS, Ledger, Resolver, actor, prepare_of, run_transaction, running
+from support.by_hand import (
+    CHECKING,
+    LEDGER,
+    SAVINGS,
+    Ledger,
+    Resolver,
+    actor,
+    prepare_of,
+    run_transaction,
+    running,
+    without_streams,
+)
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -37,8 +48,9 @@ def bank(request):
     async def opened():
         async with running("b", "c", "own") as world:
             world.registry.add(LEDGER, Ledger())
-            config = TransactionConfig(batch_messages=request.param)
-            app = await world.start("app", resolver=Resolver(), config=config)
+            app = await world.start("app", resolver=Resolver())
+            if not request.param:
+                without_streams(app)
             await run_transaction(app, {CHECKING: 0, SAVINGS: 0, LEDGER: 0})
             await anyio.sleep(0.1)
             yield world, app

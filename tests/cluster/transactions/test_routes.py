@@ -6,19 +6,29 @@ from dataclasses import astuple, fields, replace
 import anyio
 import pytest
 
-from orbit_net.errors import ConfigurationError, TransactionAborted
+from orbit_net._cluster.transactions.participating.host import ParticipantHost
+from orbit_net.errors import TransactionAborted
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import ExchangeRequestProto, ExchangeRequestsProto
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub, TransactionServiceStub
 from orbit_net.transactions import (
     DurableParticipant,
-    DurableParticipants,
     Prepare,
-    TransactionConfig,
     TransactionMessageConverter,
     TransactionOperation,
 )
-from support.by_hand import CHECKING, LEDGER, SAVINGS, Ledger, Resolver, actor, prepare_of, run_transaction, running
+from support.by_hand import (
+    CHECKING,
+    LEDGER,
+    SAVINGS,
+    Ledger,
+    Resolver,
+    actor,
+    prepare_of,
+    run_transaction,
+    running,
+    without_streams,
+)
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -35,7 +45,9 @@ async def bank(batches):
     """Yield the world and its coordinating node, whose streams are open if it ``batches``."""
     async with running("b", "c", "own") as world:
         world.registry.add(LEDGER, Ledger())
-        app = await world.start("app", resolver=Resolver(), config=TransactionConfig(batch_messages=batches))
+        app = await world.start("app", resolver=Resolver())
+        if not batches:
+            without_streams(app)
         await run_transaction(app, {CHECKING: 0, SAVINGS: 0, LEDGER: 0})
         await anyio.sleep(0.1)
         yield world, app
@@ -53,21 +65,20 @@ def spy(monkeypatch, owner, name):
     return calls
 
 
-@pytest.mark.parametrize("is_announced", [True, False])
-async def test_own_participants_result_on_the_stream_is_brief_only_if_the_sender_accepts_that(is_announced):
+async def test_own_participants_result_on_the_stream_is_brief():
     prepare = prepare_of({LEDGER: 1})
     request = ExchangeRequestProto(1, TransactionMessageConverter.to_proto(prepare), timeout_ms=1_000)
     async with running("own") as world, world.pool() as pool:
         world.registry.add(LEDGER, Ledger())
         async with TransactionExchangeStub(await pool.get_connection("own:1")).exchange() as stream:
-            await stream.send_message(ExchangeRequestsProto("default:app", accepts_agreed=is_announced))
+            await stream.send_message(ExchangeRequestsProto("default:app", accepts_agreed=True))
             await stream.recv_message()
             await stream.send_message(ExchangeRequestsProto("default:app", [request]), end=True)
             [result] = (await stream.recv_message()).answers[0].results
-    assert (result.success, result.agreed, result.reply is None) == (True, is_announced, is_announced)
+    assert (result.success, result.agreed, result.reply) == (True, True, None)
 
 
-async def test_setting_moves_only_the_coordinators_messages_to_the_stream(batches, monkeypatch):
+async def test_only_the_coordinators_messages_use_the_stream(batches, monkeypatch):
     async with bank(batches) as (world, app):
         calls = spy(monkeypatch, TransactionServiceStub, "broadcast_transaction_message")
         await run_transaction(app, TRANSFER)
@@ -89,9 +100,9 @@ async def test_each_actor_gets_every_field_of_a_prepare(batches, monkeypatch):
         for sample in (prepare, *operations):  # a new field needs a value here
             assert all(getattr(sample, field.name) != field.default for field in fields(sample))
         if batches:
-            calls = spy(monkeypatch, DurableParticipants, "obey")
+            calls = spy(monkeypatch, ParticipantHost, "submit")
             ended = anyio.Event()
-            assert app.sender.begin_broadcast(actors, prepare, lambda _: ended.set(), node=NodeId("b"), timeout=5)
+            assert app.sender._messenger.post(actors, prepare, lambda _: ended.set(), node=NodeId("b"), timeout=5)
             await ended.wait()
             received = [astuple(each) for call in calls for each in call if isinstance(each, Prepare)]
         else:
@@ -146,13 +157,8 @@ async def test_no_vote_counts_beside_a_slow_node(batches):
             await run_transaction(app, {LEDGER: 1, CHECKING: -500}, timeout=0.5)
 
 
-async def test_setting_does_not_bypass_a_programs_broadcast_message(monkeypatch):
+async def test_stream_does_not_bypass_a_programs_broadcast_message(monkeypatch):
     async with bank(True) as (_, app):
         calls = spy(monkeypatch, app.sender, "broadcast_message")
         await run_transaction(app, TRANSFER)
         assert [type(message).__name__ for _, message in calls] == ["Prepare", "Commit"]
-
-
-async def test_setting_must_be_a_bool():
-    with pytest.raises(ConfigurationError, match="batch_messages"):
-        TransactionConfig(batch_messages="no")

@@ -77,14 +77,14 @@ async def test_exception_in_a_transaction_behaviour_becomes_a_no_vote(where, nam
     wild = WildAccount(where, None if name == "wrong type" else await ending(name), object())
     async with bank("n1", "n2") as found:
         node = found.nodes["n1"]
-        found.nodes["n2"].participants._behaviours["Account-n2"] = wild
+        found.nodes["n2"].participants._host._behaviours["Account-n2"] = wild
         with logged(caplog, 1), pytest.raises(TransactionAborted, match="voted NO") as caught:
             await transfer(node, account("n1"), account("n2", "bad"), 30)
         assert "secret" not in str(caught.value)
         assert ("no money" in str(caught.value)) == (name == "refusal")
         await transfer(node, account("n1"), account("n2"), 30)
         assert (found.balance("n1"), found.balance("n2")) == (70, 130)
-        assert not found.nodes["n2"].participants._core.in_doubt
+        assert not found.nodes["n2"].participants._host.core.in_doubt
 
 
 class Participant:
@@ -359,7 +359,7 @@ async def test_resolver_exception_aborts_only_the_transaction_that_needs_the_loo
     async with bank("n1", "n2") as found:
         node = found.nodes["n1"]
         resolver = WildResolver([NodeInfo(NodeId(n), n, 1, NodeCapabilities((f"Account-{n}",))) for n in ("n1", "n2")])
-        node.sender._lookup.__init__(resolver)
+        node.sender._messenger._lookup.__init__(resolver)
         resolver.where, resolver.raised, resolver.given = where, error, 5
         with caplog.at_level("ERROR"):
             if where == "cached_owner":

@@ -24,10 +24,10 @@ from orbit_net._base.log.escape import printable
 from orbit_net._cluster.embedded.claims.claim import Claim
 from orbit_net._cluster.embedded.claims.client import TIMEOUT
 from orbit_net._cluster.transactions.participating.log_check import has_other_log
-from orbit_net._cluster.transactions.participating.participants import participants_internals
+from orbit_net._cluster.transactions.participating.participants import host_of
 from orbit_net._cluster.transactions.placement.custody import Custody
 from orbit_net._cluster.transactions.placement.owners import forms
-from orbit_net._cluster.transactions.sending.internals import internals_of
+from orbit_net._cluster.transactions.sending.grpc_transport import messenger_of
 from orbit_net._cluster.transactions.storage.marks import HOSTS
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError, TransactionRefused
 from orbit_net.status import Status
@@ -77,7 +77,7 @@ class Agreement:
     ) -> None:
         self._topology, self._node, self._resolver = topology, node, resolver
         self._client, self._record = client, service.record
-        self._participants = participants_internals(node.participants)
+        self._participants = host_of(node.participants)
         types = frozenset(self._participants.types)
         self._claim = Claim(str(node.node_id), self._record.hosts, types, folder=folder, replaces=replaces)
         # Also without types: a bare node would record the hosts of its arguments as if they were claims.
@@ -182,7 +182,7 @@ class Agreement:
 
     async def _ask_parts(self, peer: NodeId) -> str:
         """Return the objection of a peer without a claim service."""
-        sender = internals_of(self._node.sender)
+        sender = messenger_of(self._node.sender)
         shared = [kind for kind in sorted(self._claim.stored_types) if peer in self._topology.hosts[kind]]
         if self.verified or sender is None or not shared:
             return ""

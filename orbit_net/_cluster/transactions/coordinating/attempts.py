@@ -54,7 +54,15 @@ class Attempts:
     See :meth:`~orbit_net.transactions.TransactionCoordinator.attempts`. ``number`` is the count of attempts so far.
     """
 
-    def __init__(self, begin: _Begin, within: float, random: Random | None = None) -> None:
+    def __init__(
+        self,
+        begin: _Begin,
+        within: float,
+        random: Random | None = None,
+        *,
+        has_fixed_operations: bool = False,
+        wait_for_log: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         self.number = 0
         self._begin = begin
         self._within = within
@@ -63,10 +71,10 @@ class Attempts:
         """From this time on, the next attempt cannot be skipped."""
         self._random = random
         self._last: TransactionAttempt | None = None
-        self._has_fixed_operations = False
+        self._has_fixed_operations = has_fixed_operations
         """Whether each attempt needs the same actors. A program's own loop may turn to others after some attempts."""
-        self._wait_for_log: Callable[[], Awaitable[None]] | None = None
-        """Of a coordinator that has opened in an outage of its log: waits until a transaction can begin."""
+        self._wait_for_log = wait_for_log
+        """Of a coordinator that may open in an outage of its log: waits until a transaction can begin."""
 
     def __aiter__(self) -> Self:
         return self

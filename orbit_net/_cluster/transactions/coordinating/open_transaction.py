@@ -14,7 +14,7 @@ from orbit_net.errors import OrbitError
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
+    from orbit_net._cluster.transactions.coordinating.engine import CoordinatorEngine
     from orbit_net._cluster.transactions.sending.outages import Obstacle
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
@@ -50,11 +50,11 @@ class OpenTransaction:
     :class:`PostgresParticipant`'s ``apply``, or the state that an operation has asked to read.
     """
 
-    def __init__(self, coordinator: TransactionCoordinator, identity: TransactionId) -> None:
+    def __init__(self, engine: CoordinatorEngine, identity: TransactionId) -> None:
         self.id = identity
         self._state: TransactionState | None = None
         self.states: Mapping[AddressableReference, str] = {}
-        self._coordinator = coordinator
+        self._engine = engine
         self._failed_read: OrbitError | None = None
         self._on_state_read: Callable[[], object] | None = None
         self._skippable_until: float | None = None
@@ -89,7 +89,7 @@ class OpenTransaction:
             compensation_data: A JSON description of how to undo it after a commit.
         """
         operation = TransactionOperation(str(uuid4()), target_actor, operation_type, operation_data, compensation_data)
-        await self._coordinator.add_operation(self.id, operation)
+        await self._engine.add_operation(self.id, operation)
         return operation
 
     async def read(self, actor: AddressableReference) -> Any:
@@ -98,7 +98,7 @@ class OpenTransaction:
         The result excludes this transaction's own operations. Raises like :meth:`TransactionCoordinator.read`.
         """
         try:
-            return await self._coordinator.read(self.id, actor)
+            return await self._engine.read(self.id, actor)
         except OrbitError as error:
             self._failed_read = error  # for attempts(), which must not retry other errors of the block
             raise

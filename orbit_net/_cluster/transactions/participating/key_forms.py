@@ -30,7 +30,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._cluster.model.key import forms_of
 from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionVote
 from orbit_net._cluster.transactions.core.refusals import no_vote
-from orbit_net._cluster.transactions.sending.internals import internals_of
+from orbit_net._cluster.transactions.sending.grpc_transport import messenger_of
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
 from orbit_net._cluster.transactions.transport import MOST_TARGETS
 from orbit_net._rpc.deadline import binding_deadline, detached
@@ -63,8 +63,7 @@ class KeyForms:
 
     def __init__(self, node_id: NodeId, sender: TransactionMessageSender | None, tasks: TaskOwner) -> None:
         self._node_id = node_id
-        internals = internals_of(sender)
-        self._internals = internals if internals and internals.sender is sender else None  # never bypass a wrapper
+        self._messenger = messenger_of(sender)
         self._tasks = tasks
         self._checking: Counter[AddressableReference] = Counter()
         self._batches: dict[NodeId, _Batch] = {}
@@ -74,10 +73,10 @@ class KeyForms:
     def other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
         """Return the other nodes that the directory names for forms of an actor's key, each with such a form."""
         forms = forms_of(str(actor.key))
-        if len(forms) == 1 or self._internals is None:
+        if len(forms) == 1 or self._messenger is None:
             return {}
         # Only this method is known to have no effects. A program's own resolver is not asked about made-up keys.
-        resolver = self._internals.sender.resolver
+        resolver = self._messenger.resolver
         owner_of: Callable[[AddressableReference], object] | None = getattr(resolver, "cached_owner", None)
         if owner_of is None:
             return {}
@@ -138,14 +137,14 @@ class KeyForms:
 
     async def _ask(self, node: NodeId, batch: _Batch) -> None:
         """Send one request for the actors that were enqueued before this task started."""
-        assert self._internals is not None
+        assert self._messenger is not None
         if self._batches.get(node) is batch:
             del self._batches[node]
         query = QueryStatus(TransactionId(NIL_UUID, self._node_id, 0))
         actors = list(batch.states)
         try:
             with detached():  # the request serves other calls too
-                deliveries = await self._internals.query(node, actors, query, _TIMEOUT)
+                deliveries = await self._messenger.query(node, actors, query, _TIMEOUT)
             self._hung_until.pop(node, None)
             for actor, delivery in zip(actors, deliveries or (), strict=False):  # Orbit-RS gives none
                 if isinstance(delivery.reply, StatusResponse):

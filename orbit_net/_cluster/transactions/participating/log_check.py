@@ -24,7 +24,7 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionState
-from orbit_net._cluster.transactions.sending.internals import internals_of
+from orbit_net._cluster.transactions.sending.grpc_transport import messenger_of
 from orbit_net._cluster.transactions.storage.hosts import Host, read_hosts
 from orbit_net._cluster.transactions.storage.marks import HOSTS
 from orbit_net._cluster.transactions.transaction_id import NIL_UUID, TransactionId
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._cluster.transactions.sending.internals import SenderInternals
+    from orbit_net._cluster.transactions.sending.messenger import Messenger
     from orbit_net._cluster.transactions.transport import TransactionMessageSender
 
 
@@ -53,9 +53,9 @@ OTHER_LOG: Final = TransactionState(StateKind.FAILED, "another vote log")
 _log = logging.getLogger("orbit_net.transactions")
 
 
-async def has_other_log(sender: SenderInternals, node: NodeId, actor_type: str, log_id: int, timeout: float) -> bool:
+async def has_other_log(sender: Messenger, node: NodeId, actor_type: str, log_id: int, timeout: float) -> bool:
     """Return whether ``node``, a host of the type, has recorded another log for the sender. Raises as a query does."""
-    query = QueryStatus(TransactionId(NIL_UUID, sender.sender.node_id, 0, log_id=log_id))
+    query = QueryStatus(TransactionId(NIL_UUID, sender.node_id, 0, log_id=log_id))
     deliveries = await sender.query(node, [AddressableReference(actor_type, NoKey())], query, timeout)
     replies = [delivery.reply for delivery in deliveries or ()]  # Orbit-RS gives none
     return any(isinstance(reply, StatusResponse) and reply.state == OTHER_LOG for reply in replies)
@@ -66,7 +66,7 @@ class LogCheck:
 
     Args:
         node_id: This node's ID.
-        sender: Sends the queries. Nothing is asked through a program's own sender or wrapper.
+        sender: Sends the queries. Nothing is asked through a program's own sender.
         tasks: Runs the queries.
         has_states: Returns whether this node has a committed state.
     """
@@ -77,8 +77,7 @@ class LogCheck:
         self.refusal: str | None = None
         """Why the node must not use its log, once another node has objected."""
         self._node_id = node_id
-        internals = internals_of(sender)
-        self._internals = internals if internals and internals.sender is sender else None
+        self._messenger = messenger_of(sender)
         self._tasks = tasks
         self._has_states = has_states
         self._directory: Path | None = None
@@ -96,7 +95,7 @@ class LogCheck:
         With a ``log_id`` of 0, this node only answers the checks of others.
         """
         self._directory = directory
-        if self._internals is not None and not self._has_states():
+        if self._messenger is not None and not self._has_states():
             self._log_id = log_id
 
     def is_due(self, actor_type: str) -> bool:
@@ -145,14 +144,14 @@ class LogCheck:
         return queries
 
     def _other_hosts(self, actor_type: str) -> set[NodeId]:
-        assert self._internals is not None
-        listed = Lookup(self._internals.sender.resolver).nodes()
+        assert self._messenger is not None
+        listed = Lookup(self._messenger.resolver).nodes()
         return {info.id for info in listed if actor_type in info.capabilities.addressable_types} - {self._node_id}
 
     async def _ask(self, node: NodeId, actor_type: str) -> None:
-        assert self._internals is not None
+        assert self._messenger is not None
         try:
-            objects = await has_other_log(self._internals, node, actor_type, self._log_id, _TIMEOUT)
+            objects = await has_other_log(self._messenger, node, actor_type, self._log_id, _TIMEOUT)
         except BaseException as error:  # noqa: BLE001 - a user's interceptor may raise anything
             reraise_fatal(error)
             if isinstance(error, RpcError) and error.status is Status.DEADLINE_EXCEEDED:

@@ -1,7 +1,4 @@
-"""Hooks that guard, list, export and import the two-phase commit state of a :class:`TransactionNode`.
-
-The hooks are in separate classes, so that they stay out of the public API.
-"""
+"""Hooks that guard, list, export and import the two-phase commit state of a :class:`TransactionNode`."""
 
 from __future__ import annotations
 
@@ -9,10 +6,10 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._cluster.feature_settings import ParticipantConfig
-from orbit_net._cluster.transactions.coordinating.coordinator import coordinator_internals
+from orbit_net._cluster.transactions.coordinating.coordinator import engine_of
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.records import Stored
-from orbit_net._cluster.transactions.participating.participants import participants_internals
+from orbit_net._cluster.transactions.participating.participants import host_of
 from orbit_net._cluster.transactions.storage.disk import DiskVoteLog, local_directory
 from orbit_net.model import NodeId
 
@@ -20,7 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine
 
     from orbit_net._cluster.transactions.node import TransactionNode
-    from orbit_net._cluster.transactions.participating.participants import Admission, DurableParticipants
+    from orbit_net._cluster.transactions.participating.host import Admission
+    from orbit_net._cluster.transactions.participating.participants import DurableParticipants
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
 
@@ -29,16 +27,16 @@ class Custody:
     """Puts the state of ``node`` under the control of ``admission``."""
 
     def __init__(self, node: TransactionNode, admission: Admission) -> None:
-        self._participants = participants_internals(node.participants)
-        self._core = self._participants.core
-        self._participants.admission = admission
-        coordinator_internals(node.coordinator).before_begin = admission.wait_resumed
-        self._core.admit_with(admission.check_vote)
+        self._host = host_of(node.participants)
+        self._core = self._host.core
+        self._host.admit_with(admission)
+        engine_of(node.coordinator).before_begin = admission.wait_resumed
 
     @property
     def log_id(self) -> int | None:
         """The ID of the open vote log; None for a log in memory."""
-        return getattr(self._participants.log, "log_id", None)
+        log = self._host.log
+        return log.log_id if isinstance(log, DiskVoteLog) else None
 
     @property
     def used(self) -> bool:
@@ -48,25 +46,25 @@ class Custody:
     async def export(self) -> Stored:
         """Return the committed states and the history of this moment, once they are durable."""
         stored = self._core.export()
-        await self._participants.driver.sync()
+        await self._host.driver.sync()
         return stored
 
     async def add(self, stored: Stored) -> None:
         """Add states and history durably. Raises :class:`StorageError`."""
         effects: Any = self._core.merge(stored)  # the built-in logs accept checkpoint records anywhere
-        self._participants.driver.do(effects)
-        await self._participants.driver.sync()
+        self._host.driver.do(effects)
+        await self._host.driver.sync()
 
 
 class Inventory:
     """The actors that have a state in ``participants``, for the check of their placement."""
 
     def __init__(self, participants: DurableParticipants) -> None:
-        internals = participants_internals(participants)
-        self._core = internals.core
-        self._tasks = internals.driver.tasks
-        self.is_in_custody = internals.admission is not None
-        self.directory = local_directory(internals.log)
+        host = host_of(participants)
+        self._core = host.core
+        self._tasks = host.driver.tasks
+        self.is_in_custody = host.admission is not None
+        self.directory = local_directory(host.log)
 
     def actors(self) -> list[AddressableReference]:
         """Return the actors with a committed or prepared state."""

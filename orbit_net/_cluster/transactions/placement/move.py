@@ -146,7 +146,7 @@ class _Folder:
         logs.callback(decisions.close)
         stored = self.votes.load()
         unfinished = [vote.transaction_id for vote in stored.votes]
-        unfinished += [record.transaction_id for record in decisions.load()]
+        unfinished += [record.transaction_id for record in decisions.load().decisions]
         if unfinished:
             raise StorageError(
                 f"cannot move states: {node} has unfinished transactions, such as {unfinished[0]}. Run the nodes as "

@@ -27,6 +27,7 @@ from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.observe.coordinators import CoordinatorStatus, SlotFenced
 from orbit_net._base.observe.topics import observed
 from orbit_net._cluster.transactions.coordinating.coordinator import TransactionCoordinator
+from orbit_net._cluster.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._cluster.transactions.core.coordinator import LOST, LogUnreachable
 from orbit_net._cluster.transactions.core.messages import Prepare, StateKind
 from orbit_net._cluster.transactions.core.records import Decided, Failed
@@ -39,9 +40,7 @@ from orbit_net.errors import StorageError, TransactionAborted, TransactionInDoub
 if TYPE_CHECKING:
     from random import Random
 
-    from orbit_net._base.validation import Timeout
     from orbit_net._cluster.feature_settings import TransactionConfig
-    from orbit_net._cluster.transactions.coordinating.attempts import Attempts
     from orbit_net._cluster.transactions.core.effects import Outgoing
     from orbit_net._cluster.transactions.core.messages import TransactionState
     from orbit_net._cluster.transactions.replicas.rounds import Result, SharedLog
@@ -67,7 +66,7 @@ class _Query:
         self.done = anyio.Event()
 
 
-class CoordinatorReplica(TransactionCoordinator):
+class CoordinatorReplica(CoordinatorEngine):
     """A coordinator whose decisions are in a log that it shares with the other processes of its node ID."""
 
     _core: ReplicaCore
@@ -106,26 +105,20 @@ class CoordinatorReplica(TransactionCoordinator):
     def tolerate_outage_at_start(self) -> None:
         """Have :meth:`open` succeed while the log is unreachable. No transaction begins before the first slot."""
         self._may_open_in_outage = True
-        self._orbit_internals.before_begin = self._require_first_slot
+        self.before_begin = self._require_first_slot
+        self._wait_for_log = self._wait_for_first_slot
 
     @property
     def _has_ever_claimed(self) -> bool:
         return self._core.slot.log_id != 0
 
-    def attempts(self, *, within: Timeout = None, vote_timeout: Timeout = None) -> Attempts:
-        """Yield attempts at a transaction. The first waits for the first slot, as later ones do for any outage."""
-        attempts = super().attempts(within=within, vote_timeout=vote_timeout)
-        if self._may_open_in_outage and not self._has_ever_claimed:
-            attempts._wait_for_log = self._wait_for_first_slot  # noqa: SLF001 - not public
-        return attempts
-
     async def _wait_for_first_slot(self) -> None:
-        while self._driver.serving and not self._has_ever_claimed:  # noqa: ASYNC110 - as often as the log is tried
+        while self.driver.serving and not self._has_ever_claimed:  # noqa: ASYNC110 - as often as the log is tried
             await anyio.sleep(_RECONNECT)
 
     async def _require_first_slot(self) -> None:
         await anyio.lowlevel.checkpoint()
-        if self._driver.serving and not self._has_ever_claimed:
+        if self.driver.serving and not self._has_ever_claimed:
             raise TransactionAborted(f"the shared log of {self.node_id} is unreachable", retryable=True)
 
     async def open(self) -> Self:
@@ -137,8 +130,8 @@ class CoordinatorReplica(TransactionCoordinator):
             await self.aclose()
             raise
         self._warn_of_refused()
-        start_shared(self._driver.tasks, self._run)
-        start_shared(self._driver.tasks, self._sweep_alarm.run)
+        start_shared(self.driver.tasks, self._run)
+        start_shared(self.driver.tasks, self._sweep_alarm.run)
         return self
 
     async def _first_step(self) -> None:
@@ -157,7 +150,7 @@ class CoordinatorReplica(TransactionCoordinator):
         finally:
             self._fail_queries()
             last = None
-            if self._has_slot and self.failure is None:
+            if self._has_slot and self.driver.failure is None:
                 last = self._new_round()
                 last.is_last = True
             self._has_slot = False
@@ -166,10 +159,11 @@ class CoordinatorReplica(TransactionCoordinator):
     @property
     def serving(self) -> bool:
         """Whether the coordinator can commit transactions: it is open, and its shared log is reachable."""
-        return self._driver.serving and not self._is_in_outage
+        return self.driver.serving and not self._is_in_outage
 
-    def _status(self) -> CoordinatorStatus:
-        return super()._status()._replace(is_log_unreachable=not self.serving)
+    def status(self) -> CoordinatorStatus:
+        """Return the status for the metrics. Another thread may call this."""
+        return super().status()._replace(is_log_unreachable=not self.serving)
 
     # --- queries ---------------------------------------------------------------------------------
 
@@ -240,7 +234,7 @@ class CoordinatorReplica(TransactionCoordinator):
         self._work.set()
 
     async def _run(self) -> None:
-        while self._driver.serving:
+        while self.driver.serving:
             is_connected = self._connected_at < inf
             if is_connected and self._has_slot and not (self._is_sweep_due or self._has_urgent_work()):
                 await self._work.wait()
@@ -251,7 +245,7 @@ class CoordinatorReplica(TransactionCoordinator):
                 self._connected_at = inf
                 if isinstance(error, Rewound) or (isinstance(error, Unusable) and not self._has_ever_claimed):
                     _log.error("the coordinator %s has stopped: %s", self.node_id, error)
-                    self._driver.fail(error)
+                    self.driver.fail(error)
                     self._fail_queries()
                 elif not is_connected:  # one lost connection is no outage
                     self._on_outage(error)
@@ -268,7 +262,7 @@ class CoordinatorReplica(TransactionCoordinator):
         if not self._has_slot:
             self._core.move_to(await self._shared_log.claim())
             self._has_slot, self._confirmed = True, 0
-        if self._driver.serving:  # a coordinator that closes has sent Abort for what was not RECORDING by then
+        if self.driver.serving:  # a coordinator that closes has sent Abort for what was not RECORDING by then
             await self._round()
         self._connected_at = min(self._connected_at, current_backend().clock())
         if self._is_in_outage:
@@ -321,7 +315,7 @@ class CoordinatorReplica(TransactionCoordinator):
         core, now = self._core, current_backend().clock()
         self._confirmed = work.beat
         for decided in work.decided:
-            self._driver.do(core.recorded(decided.transaction_id, now))
+            self.driver.do(core.recorded(decided.transaction_id, now))
         for identity, state in zip(former, result.states, strict=False):
             self._settle(identity, state.kind, now)
         if self._unsure:
@@ -345,7 +339,7 @@ class CoordinatorReplica(TransactionCoordinator):
             core.set_refused(result.refused, core.ends, now)  # the round has read them before it wrote its ends
         self._refusals = result.refusals
         effects = core.adopt(result.orphans, now)
-        self._driver.do(effects)
+        self.driver.do(effects)
         if observed.transactions is not None:
             for outgoing in effects.now:
                 self._emit("recover", outgoing.message.transaction_id)
@@ -355,11 +349,11 @@ class CoordinatorReplica(TransactionCoordinator):
     def _settle(self, identity: TransactionId, kind: StateKind, now: float) -> None:
         """Conclude a transaction whose record may have been written just before its slot was fenced."""
         if kind.commits or kind is StateKind.FAILED:
-            self._driver.do(self._core.recorded(identity, now))
+            self.driver.do(self._core.recorded(identity, now))
         elif kind.aborts:
-            self._driver.do(self._core.not_recorded(identity, "its commit did not reach the shared log", now))
+            self.driver.do(self._core.not_recorded(identity, "its commit did not reach the shared log", now))
         else:  # others may have finished and pruned it
-            self._driver.do(self._core.drop(identity, now))
+            self.driver.do(self._core.drop(identity, now))
             if (waiter := self._waiters.get(identity)) is not None:
                 waiter.fail(TransactionInDoubt(f"the shared log no longer has the outcome of {identity}"))
 
@@ -367,7 +361,7 @@ class CoordinatorReplica(TransactionCoordinator):
         """Abort those of the RECORDING transactions that certainly have no record. No round may be running."""
         for identity in recording:
             if identity not in self._unsure:
-                self._driver.do(self._core.not_recorded(identity, reason, anyio.current_time()))
+                self.driver.do(self._core.not_recorded(identity, reason, anyio.current_time()))
 
     def _on_outage(self, error: StorageError) -> None:
         level = logging.DEBUG if self._is_in_outage else logging.WARNING
@@ -375,3 +369,10 @@ class CoordinatorReplica(TransactionCoordinator):
         self._is_in_outage = True
         self._abort_unwritten(list(self._core.recording), f"the shared log of {self.node_id} is unreachable")
         self._fail_queries()
+
+
+class SharedLogCoordinator(TransactionCoordinator):
+    """The coordinator of a node with ``shared_log``, whose engine is a replica."""
+
+    def __init__(self, replica: CoordinatorReplica) -> None:
+        self._engine = replica

@@ -30,7 +30,7 @@ from orbit_net._cluster.transactions.core.messages import (
     TransactionState,
     Vote,
 )
-from orbit_net._cluster.transactions.sending.internals import ask_coordinator, manual_state
+from orbit_net._cluster.transactions.sending.grpc_transport import ask_coordinator, manual_state, messenger_of
 from orbit_net._cluster.transactions.sending.lookups import TimedLookup
 from orbit_net._cluster.transactions.sending.manual import NOT_COORDINATED
 from orbit_net._cluster.transactions.transaction_id import as_text, family_of, is_shared, references_of
@@ -82,7 +82,8 @@ async def state_for_participant(
     coordinator: CoordinatorPort, sender: TransactionMessageSender | None, identity: TransactionId
 ) -> TransactionState:
     """Return this node's response to a participant's status query. Raises :class:`OrbitError`."""
-    if identity in getattr(sender, "by_hand", ()):  # public, so a program's own sender may have it
+    messenger = messenger_of(sender)
+    if messenger is not None and identity in messenger.by_hand:
         return TransactionState(StateKind.PREPARING)
     try:
         state = await coordinator.get_transaction_state(identity)

@@ -19,7 +19,7 @@ from orbit_net._cluster.transactions.core.messages import Read
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from orbit_net._cluster.transactions.sending.internals import SenderInternals
+    from orbit_net._cluster.transactions.sending.messenger import Messenger
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net._rpc.server.own_connections import OwnConnections
     from orbit_net.model import NodeId
@@ -42,7 +42,7 @@ class Introduction:
     def __init__(
         self,
         server: OwnConnections,
-        sender: SenderInternals,
+        sender: Messenger,
         hosts: Callable[[], Iterable[NodeId]],
         new_id: Callable[[], TransactionId | None],
     ) -> None:
@@ -58,7 +58,7 @@ class Introduction:
     def _start(self) -> None:
         tasks = self._sender.tasks
         is_needed = tasks.running and self._server.has_clients()
-        others = [node for node in self._hosts() if node != self._sender.sender.node_id] if is_needed else []
+        others = [node for node in self._hosts() if node != self._sender.node_id] if is_needed else []
         identity = self._new_id() if others else None
         if identity is None:
             self._server.notifier.remove(self)
@@ -72,4 +72,4 @@ class Introduction:
             self._server.notifier.remove(self)
 
     def __repr__(self) -> str:
-        return f"<Introduction of {self._sender.sender.node_id}>"
+        return f"<Introduction of {self._sender.node_id}>"

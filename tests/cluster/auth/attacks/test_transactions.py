@@ -159,13 +159,13 @@ async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
 async def test_non_member_cannot_make_a_2pc_participant_treat_future_transactions_as_pruned(secure):
     async with attacked(secure, participant_config=ParticipantConfig(remembered=1)) as (cluster, stub):
         await transfer(cluster.nodes["a"], account("b"), account("c"), 1)
-        log = cluster.nodes["a"].coordinator._core.log_id
+        log = cluster.nodes["a"].coordinator._engine._core.log_id
         for far in ({"created_at": FAR}, {"log_id": log ^ 1, "number": 2**64 - 1}, {"log_id": 1, "number": FAR}):
             for number in range(3):
                 of = identity("a", **far)
                 assert await say(stub, "a", prepare(of, account("b", number))) is Status.PERMISSION_DENIED
                 await say(stub, "a", TransactionMessageProto(commit=CommitMessage(transaction_id=of)))
-        horizons = cluster.nodes["b"].participants._core._history._horizons
+        horizons = cluster.nodes["b"].participants._host.core._history._horizons
         assert [place for (_, log_id), place in horizons.items() if log_id != log or place >= 2**62] == []
 
 
@@ -193,7 +193,7 @@ async def test_outsider_cannot_commit_or_abort_an_in_doubt_transaction(secure):
         stub,
     ):
         participants = cluster.nodes["b"].participants
-        ours = TransactionId.generate(NodeId("a"), log_id=cluster.nodes["a"].coordinator._core.log_id)
+        ours = TransactionId.generate(NodeId("a"), log_id=cluster.nodes["a"].coordinator._engine._core.log_id)
         operation = TransactionOperation("1", account("b"), "debit", {"amount": 50})
         assert (await participants.prepare(account("b"), ours, [operation])).kind is VoteKind.YES
         of = identity("a", id=ours.id, created_at=ours.created_at)
@@ -373,7 +373,7 @@ async def test_forged_2pc_coordinator_names_leave_no_state_on_the_participant(se
             long = "x" * 1_001
             assert await say(stub, long, prepare(identity(long), account("b"))) is Status.INVALID_ARGUMENT
         assert refused(cluster) == 1_000
-        assert " 0 applied, 0 aborted" in repr(node.participants._core._history)
+        assert " 0 applied, 0 aborted" in repr(node.participants._host.core._history)
         assert len(node.service.gate._callers._known) <= 1
 
 

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 
 from orbit_net.errors import TransactionAborted, TransactionRefused
-from orbit_net.transactions import TransactionConfig
+from support.by_hand import without_streams
 from support.postgres_bank import (
     ANN,
     BOB,
@@ -297,13 +297,14 @@ async def test_odd_and_long_keys_stay_text_and_stay_apart(bank, driver):
         assert await bank.balances() == {"ann": 100, "bob": 100} | dict.fromkeys(keys, 1)
 
 
-@pytest.mark.parametrize(("batch_messages", "anyio_backend"), [(True, "asyncio"), (False, "trio")])
-async def test_last_result_of_each_actor_reaches_the_caller(bank, batch_messages):
+@pytest.mark.parametrize(("batches", "anyio_backend"), [(True, "asyncio"), (False, "trio")])
+async def test_last_result_of_each_actor_reaches_the_caller(bank, batches):
     def apply(cursor, operation):
         return change_and_report(cursor, operation) if operation.operation_data else None
 
-    config = TransactionConfig(batch_messages=batch_messages)
-    async with nodes(bank.url, apply, shops=1, config=config) as [_, shop]:
+    async with nodes(bank.url, apply, shops=1) as [_, shop]:
+        if not batches:
+            without_streams(shop)
         async with shop.coordinator.transaction() as transaction:
             for actor, amount in ((ANN, 1), (ANN, 2), (ANN, 0), (BOB, 0)):
                 await transaction.add_operation(actor, "change", amount)

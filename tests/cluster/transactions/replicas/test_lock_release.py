@@ -5,7 +5,7 @@ from itertools import cycle
 
 import pytest
 
-from orbit_net._cluster.transactions.sending.internals import ask_coordinator
+from orbit_net._cluster.transactions.sending.grpc_transport import ask_coordinator
 from orbit_net._cluster.transactions.sending.replica_calls import _Search
 from orbit_net.server import Server
 from orbit_net.transactions import QueryStatus, StateKind

@@ -53,7 +53,7 @@ async def test_outage_shows_in_health_and_in_one_warning_and_stops_nothing(
         node = await shop.start(server.url("postgres", port=link.port), listens=True)
         shop.world.tasks.start_soon(watch, node)
         await shop.transfer(shop.other)
-        log = node.coordinator._shared_log
+        log = node.coordinator._engine._shared_log
         with monkeypatch.context() as patch:
             patch.setattr(log._backends._connector, "_connect_timeout", 0.1)
             await getattr(link, fault)()
@@ -72,10 +72,10 @@ async def test_outage_shows_in_health_and_in_one_warning_and_stops_nothing(
             assert error.retryable
             assert await shop.balances() == (99, 101)
 
-            ended = len(node.coordinator._core.ended)
+            ended = len(node.coordinator._engine._core.ended)
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(transfer_with_retries, node)
-                await eventually(lambda: len(node.coordinator._core.ended) > ended)
+                await eventually(lambda: len(node.coordinator._engine._core.ended) > ended)
                 patch.undo()
                 await link.restore()
         assert await shop.balances() == (98, 102)
@@ -120,7 +120,7 @@ async def test_replica_that_stops_in_the_middle_of_a_request_holds_no_lock(url, 
 
     async with two_replicas(url) as shop:
         await shop.stall(has_written=False)
-        connection = shop.one.coordinator._shared_log._connection
+        connection = shop.one.coordinator._engine._shared_log._connection
         connection.socket = CuttingSocket(connection.socket)
         try:
             shop.resume()
@@ -166,7 +166,7 @@ async def test_commit_that_the_synchronous_standby_lacks_is_not_reported(monkeyp
 async def test_commit_that_a_read_only_database_rejects_aborts_and_keeps_no_lock(url, database, anyio_backend):
     async with two_replicas(url) as shop:
         await shop.stall(has_written=False)
-        log = shop.one.coordinator._shared_log
+        log = shop.one.coordinator._engine._shared_log
         database.run("ALTER DATABASE postgres SET default_transaction_read_only = on")
         try:
             log._disconnect()

@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionStateConverter
-from orbit_net._cluster.transactions.sending.internals import ask_coordinator
+from orbit_net._cluster.transactions.sending.grpc_transport import ask_coordinator
 from orbit_net._cluster.transactions.serving.authorization import SharedIdDetector
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.errors import TransactionAborted, TransactionInDoubt, TransactionRefused
@@ -115,7 +115,7 @@ async def test_transaction_that_was_open_during_a_fence_aborts_as_retryable(url,
                 slot = transaction.id.log_id
                 fence = "is_held = false, floor = (floor >> 40) + 1 << 40"
                 database.run(f"UPDATE orbit_slots SET {fence} WHERE log_id = {slot}")
-                await eventually(lambda: shop.one.coordinator._core.log_id != slot)
+                await eventually(lambda: shop.one.coordinator._engine._core.log_id != slot)
         assert raised.value.retryable, raised.value
 
 
@@ -201,7 +201,7 @@ async def test_replicas_on_one_hot_row_do_not_deadlock(url, database):
                     await transaction.add_operation(each, "add", -1)
 
     async with two_replicas(url, hosts=PostgresParticipant(url, add, lock_timeout=30)) as shop:
-        await eventually(lambda: shop.one.coordinator._core.has_peers)
+        await eventually(lambda: shop.one.coordinator._engine._core.has_peers)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(transfer_often, shop.one, [STOCK, CHECKING, SAVINGS])
             tasks.start_soon(transfer_often, shop.other, [SAVINGS, CHECKING, STOCK])

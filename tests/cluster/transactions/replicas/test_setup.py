@@ -51,7 +51,7 @@ async def test_password_is_in_no_error_log_or_repr(url, server, caplog):
     texts = []
     async with no_replicas(url) as shop:
         node = await shop.start()
-        texts += map(repr, (node, node.coordinator, node.coordinator._shared_log, node.service))
+        texts += map(repr, (node, node.coordinator, node.coordinator._engine._shared_log, node.service))
         [closed] = free_ports(1)
         for wrong in (url.replace("test@", "wrong@"), server.url("missing"), server.url("postgres", port=closed)):
             with pytest.raises(StorageError) as raised:

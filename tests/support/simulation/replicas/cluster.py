@@ -8,7 +8,7 @@ from random import Random
 
 import anyio
 
-from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica
+from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica, SharedLogCoordinator
 from orbit_net._cluster.transactions.serving.authorization import TransactionGate
 from orbit_net._cluster.transactions.transport import coordinator_of
 from orbit_net.directory import StaticNodeResolver
@@ -47,9 +47,13 @@ class _SharedAddress(Calls):
         return await super().attempt(target, method, message)
 
 
-class _Sender(GrpcTransactionMessageSender):
-    async def _ask_replicas(self, node, message):  # there are no connections to replace
-        return await self.send_message(coordinator_of(node), message, node=node, timeout=1)
+def _sender(node_id, resolver, pool):
+    async def ask_replicas(node, message):  # there are no connections to replace
+        return await sender.send_message(coordinator_of(node), message, node=node, timeout=1)
+
+    sender = GrpcTransactionMessageSender(node_id, resolver, pool=pool)
+    sender._messenger._ask_replicas = ask_replicas
+    return sender
 
 
 class _Cluster:
@@ -86,7 +90,7 @@ class _Cluster:
         for table in tables:
             registry.add(table.actor, table)
         calls = _SharedAddress(host, self.variant.transport, lambda message: None, old=False)
-        service = self._serve(host, node, calls, _Sender(node, self.resolver, pool=calls), participants=registry)
+        service = self._serve(host, node, calls, _sender(node, self.resolver, pool=calls), participants=registry)
         try:
             async with service.recovering(lambda: sorted(name for table in tables for name in table.held)):
                 await anyio.sleep_forever()
@@ -96,10 +100,11 @@ class _Cluster:
 
     async def _replica(self, host):
         calls = _SharedAddress(host, self.variant.transport, lambda message: None, old=False)
-        sender, random = _Sender(SHOP, self.resolver, pool=calls), Random(self.world.random.random())
+        sender, random = _sender(SHOP, self.resolver, pool=calls), Random(self.world.random.random())
         while host.up:  # a supervisor starts it again after a stop
             log = Connection(self.database, host)
-            coordinator = CoordinatorReplica(SHOP, sender, log, config=self.variant.transactions, random=random)
+            replica = CoordinatorReplica(SHOP, sender, log, config=self.variant.transactions, random=random)
+            coordinator = SharedLogCoordinator(replica)
             try:
                 async with coordinator:
                     self._serve(host, SHOP, calls, sender, coordinator=coordinator)

@@ -42,9 +42,7 @@ def resolver_of(hosted):
 
 def _variant_of(seed, random):
     """Return a random variant. Every second seed has streams, and every eighth also a program's own resolver."""
-    variant = Variant.of(random)
-    transactions = replace(variant.transactions, batch_messages=seed % 8 == 6)
-    return replace(variant, exchanges=seed % 2 == 0, transactions=transactions)
+    return replace(Variant.of(random), exchanges=seed % 2 == 0, own_resolver=seed % 8 == 6)
 
 
 class Bank:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
 from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
+from orbit_net._cluster.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._cluster.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._cluster.transactions.core import participant
 from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
@@ -12,6 +13,7 @@ from orbit_net._cluster.transactions.core.lock_table import LockTable
 from orbit_net._cluster.transactions.core.participant import ParticipantCore
 from orbit_net._cluster.transactions.core.transaction import Transaction
 from orbit_net._cluster.transactions.core_driver import CoreDriver
+from orbit_net._cluster.transactions.participating.host import ParticipantHost
 from orbit_net._cluster.transactions.sending.batch_client import ExchangePool, NodeMessage, PostedBroadcast
 from orbit_net._cluster.transactions.serving import batch_service as exchange_service
 from orbit_net._cluster.transactions.serving import service
@@ -19,7 +21,7 @@ from orbit_net._cluster.transactions.storage.disk import _DiskRecords
 from orbit_net._cluster.transactions.storage.journal import Journal
 from orbit_net._cluster.wal import record_log as recovery
 from orbit_net._cluster.wal.record_log import RecordLog, Segment
-from orbit_net.transactions import DiskLog, DurableParticipants, MemoryLog, MemoryVoteLog, TransactionCoordinator
+from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog
 from support.mutation import Bug
 
 __all__ = ["BUGS", "Bug"]
@@ -152,11 +154,9 @@ BUGS = {
     "lazy records are lost": Bug(Journal, "submit", "(*self._lazy, *records), []", "records, []"),
     "a failed write is taken for done": Bug(Journal, "run", "if raised is not None:", "if False:"),
     "those who wait are forgotten when the log fails": Bug(Journal, "_fail", "self._release()", "pass", seed=10),
-    "the owner is not told when the log fails": Bug(
-        TransactionCoordinator, "_on_log_failed", "self._end(", "(", seed=8
-    ),
+    "the owner is not told when the log fails": Bug(CoordinatorEngine, "_on_log_failed", "self._end(", "(", seed=8),
     "an answer is lost on its way to the core": Bug(
-        TransactionCoordinator,
+        CoordinatorEngine,
         "_on_delivered",
         "isinstance(delivery.reply, (Vote, Acknowledge))",
         "isinstance(delivery.reply, Vote)",
@@ -166,13 +166,13 @@ BUGS = {
     ),
     "a message is in flight for ever": Bug(CoreDriver, "_ask", "self._in_flight.difference_update(keys)", "pass"),
     "a coordinator speaks of what is not durable": Bug(
-        TransactionCoordinator, "get_transaction_state", "await self._driver.sync()", "pass", seed=4
+        CoordinatorEngine, "get_transaction_state", "await self.driver.sync()", "pass", seed=4
     ),
     "a read is answered before it is durable": Bug(
-        DurableParticipants, "read", "await self._driver.sync()", "pass", seed=30
+        ParticipantHost, "read", "await self.driver.sync()", "pass", seed=30
     ),
     "what was read is not compared": Bug(
-        TransactionCoordinator,
+        CoordinatorEngine,
         "read",
         "reading(str(uuid4()), actor, answer.state)",
         "reading(str(uuid4()), actor)",

@@ -92,7 +92,7 @@ class Member:
     async def _live(self):
         bank, self.stop = self.bank, anyio.Event()
         calls = Calls(self.host, bank.variant.transport, self._look_at, old=self._old)
-        resolver = OwnResolver(bank, self._chance()) if bank.variant.transactions.batch_messages else bank.resolver
+        resolver = OwnResolver(bank, self._chance()) if bank.variant.own_resolver else bank.resolver
         sender = GrpcTransactionMessageSender(self.id, resolver, pool=calls)
         participants = DurableParticipants(self.id, sender, log=self._open_votes(), config=bank.variant.participants)
         participants.register(f"Account-{self.hosted}", Account())
@@ -174,7 +174,7 @@ class Member:
         """Return whether the outcome will never be reported: the log is lost, or an Orbit-RS node has finished."""
         if identity.log_id != self.decisions.content.log_id:
             return True
-        return self._old and self.serving and identity not in self.coordinator._core.transactions
+        return self._old and self.serving and identity not in self.coordinator._engine._core.transactions
 
     def lose_decisions(self):
         """Use a new decision log after the next restart."""
@@ -204,15 +204,15 @@ class Member:
             return f"{self.host.name} does not serve"
         left = []
         coordinator, participants = self.coordinator, self.participants
-        if coordinator.under_way or coordinator._waiters:
-            left += [*coordinator._core.transactions.values(), *coordinator._waiters]
-        if participants.in_doubt or participants._calls:
-            left += [*participants.in_doubt_transactions, *participants._calls]
+        if coordinator.under_way or coordinator._engine._waiters:
+            left += [*coordinator._engine._core.transactions.values(), *coordinator._engine._waiters]
+        if participants.in_doubt or participants._host._calls:
+            left += [*participants.in_doubt_transactions, *participants._host._calls]
         for table, nothing in (
-            (coordinator._core._queues, "<ActorQueues of 0, 0 waiting>"),
-            (participants._core._locks, "<LockTable, 0 held, 0 waiting>"),
+            (coordinator._engine._core._queues, "<ActorQueues of 0, 0 waiting>"),
+            (participants._host.core._locks, "<LockTable, 0 held, 0 waiting>"),
         ):
             if repr(table) != nothing:
                 left.append(table)
-        left += [*coordinator._driver._in_flight, *participants._driver._in_flight]
+        left += [*coordinator._engine.driver._in_flight, *participants._host.driver._in_flight]
         return ", ".join(map(repr, left))

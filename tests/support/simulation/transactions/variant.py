@@ -21,7 +21,7 @@ class Variant:
     """Parameters of a run. ``pace`` and ``trouble`` are the mean seconds between transactions and between faults.
 
     ``old`` nodes respond as Orbit-RS does; with ``exchanges`` the others use streams. Each log is checkpointed after
-    ``checkpoint`` writes. With ``transactions.batch_messages``, senders have an unreliable resolver without a cache.
+    ``checkpoint`` writes. With ``own_resolver``, senders have an unreliable resolver without a cache.
     """
 
     nodes: int = 3
@@ -31,6 +31,7 @@ class Variant:
     trouble: float = 2.0
     checkpoint: int = 30
     exchanges: bool = False
+    own_resolver: bool = False
     network: Conditions = _NETWORK
     transactions: TransactionConfig = _TRANSACTIONS
     participants: ParticipantConfig = _PARTICIPANTS
