@@ -220,7 +220,7 @@ async def test_participant_presumes_an_abort_if_an_own_sender_passes_on_the_answ
             return StatusResponse(message.transaction_id, coordinator.FORGOTTEN)
         return None
 
-    sender = create_autospec(orbit.GrpcTransactionMessageSender, instance=True)
+    sender = create_autospec(orbit.TransactionMessageSender, instance=True)
     sender.send_message = send_message
     prepare = prepare_of({CHECKING: -1})
     async with DurableParticipants(orbit.NodeId("b"), sender) as participants:

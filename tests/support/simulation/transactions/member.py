@@ -138,7 +138,10 @@ class Member:
         """Check that a failed or stopped component has woken all its waiters."""
         await anyio.sleep(0.01)
         for side in sides:
-            waiting = [getattr(side, "_waiters", {}), getattr(side, "_calls", {}), side._driver._journal._waiting]
+            if isinstance(side, TransactionCoordinator):
+                waiting = [side._engine._waiters, side._engine.driver._journal._waiting]
+            else:
+                waiting = [side._host._calls, side._host.driver._journal._waiting]
             if any(waiting):
                 raise InvariantViolation(f"{side!r} has not woken all waiters: {waiting}")
 
