@@ -48,7 +48,7 @@ async def main() -> None:
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
         for name, actor_type in (("north", "Savings"), ("south", "Current")):
-            node = TransactionNode(NodeId(name), resolver, directory=f"{folder}/{name}", strict_placement=True)
+            node = TransactionNode(NodeId(name), resolver, directory=f"{folder}/{name}")
             node.register(actor_type, Account())
             nodes[name] = await stack.enter_async_context(node)
             server = await stack.enter_async_context(Server([node.service]))

@@ -44,7 +44,7 @@ async def the_node():
         return request.arguments
 
     async def serve_node(node_resolver, *, task_status):
-        node = TransactionNode(NodeId("node-1"), node_resolver, strict_placement=True)
+        node = TransactionNode(NodeId("node-1"), node_resolver)
         node.register("BankAccount", BankAccount())
         node.register("Counter", Counter())
         services = [node.service, OrbitHealthService(), OrbitConnectionService(node.node_id, invoke)]
@@ -998,7 +998,7 @@ async def integration_tests(target_actor, message, BankAccount):
 
     async def test_full_transaction_flow():
         here, resolver = NodeId("node-1"), StaticNodeResolver([])
-        node = TransactionNode(here, resolver, strict_placement=True)
+        node = TransactionNode(here, resolver)
         node.register("BankAccount", BankAccount())
         consensus = RaftConsensus(here, [here], storage=MemoryStorage())  # a test may forget its log
         async with node, consensus, anyio.create_task_group() as tasks:

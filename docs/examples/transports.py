@@ -80,7 +80,7 @@ async def main() -> None:
             storage = DurableStorage(f"{folder}/{node.key}")
             raft = RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
             rafts[node] = await stack.enter_async_context(raft)
-            bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver, strict_placement=True))
+            bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
             bank.register("Account", Account())
             streams, health = OrbitConnectionService(node, echo, strict_drain=True), OrbitHealthService()
             server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))

@@ -71,7 +71,7 @@ async def main() -> None:
     nodes = StaticNodeResolver([])
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory())
-        shop = TransactionNode(NodeId("shop"), nodes, directory=f"{folder}/shop", strict_placement=True)
+        shop = TransactionNode(NodeId("shop"), nodes, directory=f"{folder}/shop")
         await stack.enter_async_context(shop)
         services = {"shop": shop.service}
 
@@ -81,7 +81,7 @@ async def main() -> None:
         if len(sys.argv) > 1:
             from accounts import create_postgresql  # noqa: PLC0415 - SQLite alone needs no driver
 
-            bank = TransactionNode(NodeId("bank"), nodes, directory=f"{folder}/bank", strict_placement=True)
+            bank = TransactionNode(NodeId("bank"), nodes, directory=f"{folder}/bank")
             bank.register("Account", create_postgresql(sys.argv[1], "ann", 100))
             await stack.enter_async_context(bank)
             services["bank"] = bank.service

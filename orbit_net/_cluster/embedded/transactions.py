@@ -38,12 +38,12 @@ def assemble_transactions(
     """Return the components of a node whose ``storage`` is a folder, or the connection string of a shared log."""
     resolver = resolver_of(topology.hosts, topology.addresses)
     if isinstance(storage, str):
-        node = TransactionNode(topology.own, resolver, shared_log=storage, security=security, strict_placement=True)
+        node = TransactionNode(topology.own, resolver, shared_log=storage, security=security)
         _tolerate_outage_at_start(node)
         folder = ""
     else:
         directory = storage.transactions
-        node = TransactionNode(topology.own, resolver, directory=directory, security=security, strict_placement=True)
+        node = TransactionNode(topology.own, resolver, directory=directory, security=security)
         folder = str(storage.path.absolute())
     for actor_type in topology.hosted_types:
         if not folder and not isinstance(participants[actor_type], PostgresParticipant):

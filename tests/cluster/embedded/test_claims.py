@@ -185,7 +185,7 @@ async def bare(name, peers, root):
     ports = {peer: int(address.rpartition(":")[2]) for peer, address in peers.items()}
     nodes = [NodeInfo(NodeId(peer), "127.0.0.1", ports[peer], NodeCapabilities(("Account",))) for peer in peers]
     folder = root / name / "transactions"
-    node = TransactionNode(NodeId(name), StaticNodeResolver(nodes), directory=folder, strict_placement=True)
+    node = TransactionNode(NodeId(name), StaticNodeResolver(nodes), directory=folder)
     node.register("Account", Amount())
     async with node, Server([node.service]) as server:
         await server.listen(peers[name])

@@ -80,7 +80,7 @@ async def test_transaction_folder_passes_from_the_parts_to_a_node_and_back(tmp_p
     resolver = StaticNodeResolver([NodeInfo(A, "127.0.0.1", port, NodeCapabilities(("Account",)))])
 
     async def pay_with_the_parts():
-        node = TransactionNode(A, resolver, directory=tmp_path / "a" / subfolder, strict_placement=True)
+        node = TransactionNode(A, resolver, directory=tmp_path / "a" / subfolder)
         node.register("Account", Amount())
         async with node, Server([node.service]) as server:
             await server.listen(peers["a"])

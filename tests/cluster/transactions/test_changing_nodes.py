@@ -16,7 +16,6 @@ from orbit_net._cluster.transactions.storage.hosts import read_hosts
 from orbit_net._cluster.wal import LocalFiles
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import (
-    ClusterError,
     ConfigurationError,
     NetworkError,
     StorageError,
@@ -49,6 +48,12 @@ class TwoMethods:
     def __init__(self, resolver):
         self.resolve_node = resolver.resolve_node
         self.resolve_addressable = resolver.resolve_addressable
+
+
+class Cached(TwoMethods):
+    def __init__(self, resolver):
+        super().__init__(resolver)
+        self.cached_owner = resolver.cached_owner
 
 
 def entry(name, port=1):
@@ -88,7 +93,7 @@ async def pay(root, names, accounts=ACCOUNTS, amount=100, **options):
 
 
 async def balances(root, names, accounts=ACCOUNTS):
-    async with cluster(root, names, strict_placement=True) as node:
+    async with cluster(root, names) as node:
         return list((await node.coordinator.snapshot(accounts)).values())
 
 
@@ -129,20 +134,18 @@ async def log_with(accounts):
 
 
 @pytest.mark.parametrize("accounts", [ACCOUNTS, NUMBERED], ids=["text", "numbers"])
-@pytest.mark.parametrize("options", [{}, {"wrap": TwoMethods}], ids=["static", "own"])
-async def test_added_node_is_refused_or_logged_with_the_remedy(tmp_path, caplog, accounts, options):
+@pytest.mark.parametrize("options", [{}, {"wrap": Cached}], ids=["static", "own"])
+async def test_added_node_is_refused_with_the_remedy(tmp_path, caplog, accounts, options):
     await pay(tmp_path, "ab", accounts, **options)
-    with pytest.raises(TransactionAborted, match="not enough"):
-        await pay(tmp_path, "ab", accounts, strict_placement=True, **options)
     with pytest.raises(ConfigurationError, match="move_states"):
-        await pay(tmp_path, "abc", accounts, strict_placement=True, **options)
+        await pay(tmp_path, "abc", accounts, **options)
+    with pytest.raises(TransactionAborted, match="not enough"):
+        await pay(tmp_path, "ab", accounts, **options)
     assert not errors(caplog)
-    async with cluster(tmp_path, "abc", **options):
-        assert any("move_states" in error for error in errors(caplog)) == (not options)
 
 
 @pytest.mark.parametrize("wrap", [TwoMethods, lambda resolver: resolver], ids=["own", "subclass"])
-async def test_resolver_that_assigns_on_lookup_is_not_called_by_default(tmp_path, wrap):
+async def test_resolver_that_assigns_on_lookup_is_not_called(tmp_path, wrap):
     assigned = {}
 
     class RoundRobin(StaticNodeResolver):
@@ -182,32 +185,51 @@ async def test_resolver_that_is_filled_later_is_judged_when_it_is_complete(caplo
     assert len(errors(caplog)) == expected
 
 
+async def test_resolver_in_which_the_node_is_stopped_does_not_keep_it_from_opening():
+    resolver = listing("ab")
+    resolver.node_status(A, orbit.NodeStatus.STOPPED)
+    async with node_in(None, "a", resolver, votes=await log_with(placed_on(A, "ab"))) as node:
+        assert node.state(placed_on(A, "ab")[0]) == 90
+
+
 @pytest.mark.usefixtures("virtual_time")
-async def test_hung_resolver_affects_only_a_strict_open(caplog):
+async def test_hung_resolver_does_not_delay_the_start(caplog):
     async def hang(reference):
         await anyio.sleep_forever()
 
-    resolver = TwoMethods(listing("a"))
+    resolver = Cached(listing("a"))
     resolver.resolve_addressable = hang
     votes = await log_with(ACCOUNTS)
     with anyio.fail_after(1):
         async with node_in(None, "a", resolver, votes=votes):
             await anyio.sleep(0.5)
-    with pytest.raises(ClusterError, match="TimeoutError"):
-        await node_in(None, "a", resolver, votes=votes, strict_placement=True).open()
     assert not errors(caplog)
 
 
-@pytest.mark.parametrize(("before", "expected"), [("ab", 0), ("a", 1)], ids=["node=", "resolver"])
-async def test_manual_states_are_reported_only_if_the_resolver_had_placed_them(tmp_path, caplog, before, expected):
-    async with node_in(tmp_path, "a", listing(before)) as node:
-        await write(node, ACCOUNTS, manual=True)
-    async with node_in(tmp_path, "a", listing("ab")):
+@pytest.mark.parametrize("wrap", [lambda resolver: resolver, Cached], ids=["static", "own"])
+async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_writes_it(tmp_path, caplog, wrap):
+    elsewhere = placed_on(B, "ab")
+    async with node_in(tmp_path, "a", wrap(listing("ab"))) as node:
+        await write(node, elsewhere, manual=True)
+        await until((tmp_path / "a" / "votes" / ".pinned.json").exists)
+    async with node_in(tmp_path, "a", wrap(listing("ab"))) as node:
         await anyio.wait_all_tasks_blocked()
-    assert len(errors(caplog)) == expected
+        assert node.state(elsewhere[0]) == 90
+        await write(node, elsewhere[:1])
+    assert not errors(caplog)
+    with pytest.raises(ConfigurationError, match="stores 1 states"):
+        await node_in(tmp_path, "a", wrap(listing("ab"))).open()
 
 
-async def test_pinned_states_of_an_earlier_release_are_neither_reported_nor_moved(tmp_path, caplog):
+async def test_manual_states_that_the_resolver_had_placed_are_checked(tmp_path):
+    async with node_in(tmp_path, "a", listing("a")) as node:
+        await write(node, ACCOUNTS, manual=True)
+        await until((tmp_path / "a" / "votes" / ".pinned.json").exists)
+    with pytest.raises(ConfigurationError, match="move_states"):
+        await node_in(tmp_path, "a", listing("ab")).open()
+
+
+async def test_pinned_states_without_their_file_are_neither_reported_nor_moved(tmp_path, caplog):
     async with node_in(tmp_path, "a", listing("ab")) as node:
         await write(node, ACCOUNTS, manual=True)
     pins = tmp_path / "a" / "votes" / ".pinned.json"
@@ -429,11 +451,10 @@ async def test_removed_node_can_return_after_other_moves(tmp_path):
     assert await balances(tmp_path, "ac") == [0] * 20
 
 
-@pytest.mark.parametrize("order", ["abc", "cab"])
-async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance(tmp_path, caplog, order):
+async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance(tmp_path, caplog):
     await add_c_with_a_typo(tmp_path)
     account = placed_on(C, "abc")[0]
-    async with cluster(tmp_path, order) as node:
+    async with cluster(tmp_path, "cab") as node:
         for _ in range(3):  # the later attempts use the batching stream
             with pytest.raises(TransactionAborted, match="into another folder") as aborted:
                 await node.coordinator.snapshot([account])
@@ -445,16 +466,24 @@ async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance
     assert await balances(tmp_path, "abc") == [0] * 20
 
 
-async def test_node_with_the_wrong_folder_refuses_reads_and_a_strict_open(tmp_path):
+async def test_node_with_the_wrong_folder_does_not_open(tmp_path):
     await add_c_with_a_typo(tmp_path)
-    account = placed_on(C, "abc")[0]
-    async with cluster(tmp_path, "abc") as node:
+    with pytest.raises(ConfigurationError, match="into another folder"):
+        await balances(tmp_path, "abc")
+
+
+@pytest.mark.parametrize("listed", ["", "c", "ab"])
+async def test_node_with_the_wrong_folder_refuses_reads_once_its_resolver_is_filled(tmp_path, listed):
+    await add_c_with_a_typo(tmp_path)
+    account, resolver = placed_on(C, "abc")[0], listing(listed)
+    host = node_in(tmp_path, "a", listing("abc"))
+    async with host, Server([host.service]) as server, node_in(tmp_path, "c", resolver) as node:
+        [address] = await server.listen("127.0.0.1:0")
+        resolver.add(entry("a", int(address.rpartition(":")[2])))
         with pytest.raises(TransactionRefused, match="into another folder"):
             await node.participants.read(account)
         with pytest.raises(TransactionRefused, match="into another folder"):
             node.state(account)
-    with pytest.raises(ConfigurationError, match="into another folder"):
-        await balances(tmp_path, "abc")
 
 
 async def test_repeated_move_refuses_the_corrected_path_while_the_states_are_in_the_mistyped_one(tmp_path):
@@ -511,6 +540,8 @@ async def test_new_node_waits_for_each_other_node_once_and_asks_nothing_once_it_
     queries = Queries(wait_if_hung)
     monkeypatch.setattr(log_check, "_TIMEOUT", 0.05 if is_hung else HANG)
     async with cluster(tmp_path, "abc", interceptors=[queries]) as node:
+        assert queries.count == 6  # as it opens, each node asks the two others
+        queries.count = 0
         assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
         await until(lambda: not node.participants._host._log_check._queries)
         monkeypatch.setattr(log_check, "_TIMEOUT", HANG)
@@ -519,14 +550,14 @@ async def test_new_node_waits_for_each_other_node_once_and_asks_nothing_once_it_
         await write(node, placed_on(C, "abc"))
     assert queries.count == (4 if is_hung else 2)
     queries.count = 0
-    async with cluster(tmp_path, "abc", interceptors=[queries]) as node:
+    async with node_in(tmp_path, "c", listing("abc"), interceptors=[queries]) as node:
         assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
     assert not queries.count
 
 
 @pytest.mark.parametrize("content", ["", '{"format": 2, "value": {}}', '{"format": 1, "value": {"default:c": 7}}'])
 async def test_unreadable_record_of_hosts_stops_a_move_but_no_node_and_is_kept(tmp_path, caplog, content):
-    await pay(tmp_path, "a")
+    await pay(tmp_path, "a", placed_on(A, "ab"))
     path = tmp_path / "a" / "votes" / ".hosts.json"
     path.write_text(content)
     async with cluster(tmp_path, "ab") as node:

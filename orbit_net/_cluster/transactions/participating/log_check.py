@@ -126,7 +126,9 @@ class LogCheck:
         for by_node in queries:
             for done in by_node.values():
                 await done.wait()
-        self._hung.clear()  # nodes that start together may accept connections before they serve
+        # The first vote asks again: the resolver may gain hosts, and a node may accept connections before it serves.
+        self._unanswered.clear()
+        self._hung.clear()
 
     def _start_queries(self, actor_type: str) -> dict[NodeId, anyio.Event]:
         """Return an event for the end of each query about a type. Concurrent votes share the queries."""

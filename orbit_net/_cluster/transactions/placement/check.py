@@ -1,23 +1,17 @@
 """Detects stored states that the resolver places on another node, where they would start from their initial state.
 
-A state is *misplaced* if some form of its key leads to another node, and none leads to this one. A program's own
-resolver may assign a node on each lookup, so only the strict check calls one. With a static resolver, all states are
-checked in the background after the node opens, and whenever the resolver gains a host. Two kinds of correct program
-have misplaced states, and get no error:
+A state is *misplaced* if some form of its key leads to another node, and none leads to this one. The check asks only
+``cached_owner``, because any other lookup may assign a node. Two kinds of correct program have misplaced states:
 
-- One that fills its resolver after opening the node. So while the resolver does not list this node, a finding counts
-  only after a delay. States without any owner are looked up again, with backoff.
+- One that fills its resolver after opening the node. So nothing is checked while a resolver lists only other nodes.
 - One that sends Prepare itself with ``node=``. The message does not show that, so the node looks up each state that a
   manual transaction creates. If the state does not belong here even then, its type is *pinned*, which is stored. States
   of a pinned type are exempt, unless the history shows that a coordinator has written them. A log without that file
   gets it from the states that it has.
 
-The strict check before a node opens makes neither exception.
-
-The background check also records the hosts that the resolver lists, whose folders a later move of the states needs.
-
-In a directory with leases, such as etcd's, only the cached owners are checked. A new node learns of a mistyped folder
-from another host of its actor types, if the resolver lists its nodes.
+Any other misplaced state keeps the node from opening. Afterwards, a static resolver is checked again whenever it gains
+a host, or has not listed this node for a while, and a finding is logged. States without any owner are looked up again,
+with backoff. The hosts that it lists are recorded, because a later move of the states needs their folders.
 """
 
 from __future__ import annotations
@@ -26,7 +20,7 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeGuard
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import anyio.lowlevel
@@ -34,13 +28,15 @@ import anyio.lowlevel
 from orbit_net._base.aio.backend import loop_caller
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.escape import quoted
+from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.directory.static import StaticNodeResolver
-from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
+from orbit_net._cluster.transactions.placement.owners import LOOKUPS_PER_TURN, forms
 from orbit_net._cluster.transactions.storage.hosts import add_hosts
 from orbit_net._cluster.transactions.storage.marks import PINNED, read_mark, write_mark
-from orbit_net.errors import ClusterError, ConfigurationError, StorageError
-from orbit_net.model import NodeStatus
+from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.model import NodeId, NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -49,12 +45,11 @@ if TYPE_CHECKING:
     from orbit_net._cluster.transactions.placement.custody import Inventory
     from orbit_net._cluster.transactions.transaction_id import TransactionId
     from orbit_net.directory import NodeResolver
-    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.model import AddressableReference, NodeInfo
 
 
 _log: Final = logging.getLogger("orbit_net.transactions")
 
-_STATIC_LOOKUPS: Final = (StaticNodeResolver.resolve_addressable, StaticNodeResolver.cached_owner)
 _FILL_TIME: Final = 10.0
 """Seconds that a program gets to start its server and list its node. Also the first delay of the backoff."""
 _MAX_QUEUED: Final = 10_000
@@ -76,6 +71,7 @@ class PlacementCheck:
         self._node_id = node_id
         self._resolver = resolver
         self._inventory = inventory
+        self._cached_owner: Callable[[AddressableReference], object] | None = getattr(resolver, "cached_owner", None)
         self._pinned: set[str] | None = None
         """None while it is unknown, which exempts all types."""
         self._created: set[AddressableReference] = set()
@@ -84,27 +80,47 @@ class PlacementCheck:
         self._is_waiting_for_resolver = False
 
     async def verify(self) -> None:
-        """Raise :class:`ConfigurationError` for misplaced states, or :class:`ClusterError` if the resolver fails."""
-        findings = await self._survey(self._inventory.actors())
-        if findings.misplaced:
-            raise ConfigurationError(self._describe(findings.misplaced))
+        """Raise :class:`ConfigurationError` for misplaced states, or if this node's states are in another folder."""
+        if self._inventory.is_in_custody and not isinstance(self._resolver, StaticNodeResolver):
+            return  # the homes of an OrbitNode follow its states
+        self._pinned = self._stored_pins()
+        listed = Lookup(self._resolver).nodes()
+        if listed and not self._is_among(listed):
+            return
+        if self._cached_owner is not None:
+            findings = await self._survey(self._inventory.actors())
+            if misplaced := self._without_pinned(findings.misplaced):
+                raise ConfigurationError(self._describe(misplaced))
+        await self._inventory.verify_log()
+
+    def _stored_pins(self) -> set[str] | None:
+        if self._inventory.is_in_custody:
+            return set()  # an EmbeddedNode votes only for the actors that are placed on it
+        stored = None
+        if (directory := self._inventory.directory) is not None:
+            with suppress(StorageError):  # an unreadable file is rebuilt
+                stored = read_mark(directory / PINNED, list)  # a few bytes, read once
+        return None if stored is None else set(map(str, stored))
+
+    def _is_among(self, nodes: Iterable[NodeInfo]) -> bool:
+        return any(info.id == self._node_id and info.status is NodeStatus.ACTIVE for info in nodes)
 
     def start(self) -> None:
-        """Start the background check of a static resolver, unless an ``OrbitNode`` tracks the states."""
-        if _is_static(self._resolver) and not self._inventory.is_in_custody:
-            self._inventory.start_task(self._run, self._resolver)
-            if (directory := self._inventory.directory) is not None:
+        """Start to record pins, and to check a static resolver, unless the node's owner tracks the states."""
+        if self._inventory.is_in_custody or self._cached_owner is None:
+            return
+        directory = self._inventory.directory
+        self._inventory.watch_votes(self._on_vote)
+        if directory is not None:
+            self._inventory.start_task(self._record_pins, directory / PINNED)
+        if isinstance(self._resolver, StaticNodeResolver):
+            self._inventory.start_task(self._watch, self._resolver)
+            if directory is not None:
                 self._inventory.start_task(_record_hosts, self._resolver, directory)
 
-    async def _run(self, resolver: StaticNodeResolver) -> None:
+    async def _watch(self, resolver: StaticNodeResolver) -> None:
         unsubscribe = _on_new_host(resolver, self._repeat)
-        self._inventory.watch_votes(self._on_vote)
         try:
-            if (directory := self._inventory.directory) is not None:
-                with suppress(StorageError):  # an unreadable file is rebuilt
-                    stored = read_mark(directory / PINNED, list)  # a few bytes, read once
-                    self._pinned = None if stored is None else set(map(str, stored))
-                self._inventory.start_task(self._record_pins, directory / PINNED)
             misplaced = await self._wait_for_misplaced(resolver)
             _log.error("the placement check of transaction states failed: %s", self._describe(misplaced))
         finally:
@@ -131,14 +147,12 @@ class PlacementCheck:
         while True:
             self._may_have_changed = anyio.Event()
             is_complete = False
-            with suppress(ClusterError):  # transactions report an outage of the resolver
-                actors = self._inventory.actors()
-                is_listed = any(node == self._node_id for node, _ in _hosts(resolver))
-                if not actors or has_waited or is_listed:
-                    findings = await self._survey(actors)
-                    if misplaced := self._without_pinned(findings.misplaced):
-                        return misplaced
-                    is_complete = not findings.unplaced
+            actors = self._inventory.actors()
+            if not actors or has_waited or self._is_among(resolver.nodes):
+                findings = await self._survey(actors)
+                if misplaced := self._without_pinned(findings.misplaced):
+                    return misplaced
+                is_complete = not findings.unplaced
             if is_complete:
                 self._is_waiting_for_resolver = False
             with anyio.move_on_after(inf if is_complete else backoff) as wait:
@@ -168,7 +182,7 @@ class PlacementCheck:
                 pinned.update(self._pinned or ())
                 if pinned != self._pinned:
                     await run_to_completion(write_mark, path, sorted(pinned))
-            except (ClusterError, StorageError):  # transactions report a failure of the resolver or the disk
+            except StorageError:  # transactions report a failure of the disk
                 await anyio.sleep(_FILL_TIME)
             else:
                 self._pinned = pinned
@@ -177,7 +191,7 @@ class PlacementCheck:
     async def _survey(self, actors: Iterable[AddressableReference]) -> _Findings:
         findings = _Findings()
         for number, actor in enumerate(actors, 1):
-            owner = await self._owner(actor)
+            owner = self._owner(actor)
             if owner is None:
                 findings.unplaced.append(actor)
             elif owner != self._node_id:
@@ -186,20 +200,20 @@ class PlacementCheck:
                 await anyio.lowlevel.checkpoint()
         return findings
 
-    async def _owner(self, actor: AddressableReference) -> NodeId | None:
+    def _owner(self, actor: AddressableReference) -> NodeId | None:
         """Return this node if any form of the actor's key leads here, and otherwise the first other node, if any."""
-        resolver: Any = self._resolver
+        assert self._cached_owner is not None
         other = None
         for form in forms(actor):
-            owner = None
-            if hasattr(resolver, "claim"):  # a lookup in a directory with leases would place the actor
-                with suppress(Exception):
-                    owner = resolver.cached_owner(form)
-            else:
-                owner = await owner_of(resolver, form)
+            try:
+                owner = self._cached_owner(form)
+            except BaseException as error:  # noqa: BLE001 - a resolver may support only its program's type of key
+                reraise_fatal(error)
+                continue
             if owner == self._node_id:
                 return self._node_id
-            other = other or owner
+            if other is None and isinstance(owner, NodeId):
+                other = owner
         return other
 
     def _describe(self, misplaced: dict[AddressableReference, NodeId]) -> str:
@@ -242,14 +256,6 @@ def _on_new_host(resolver: StaticNodeResolver, callback: Callable[[], None]) -> 
                 call_soon(callback)
 
     return resolver.subscribe(on_change)
-
-
-def _is_static(resolver: NodeResolver) -> TypeGuard[StaticNodeResolver]:
-    """Return whether a resolver's lookups are those of :class:`StaticNodeResolver`, which change nothing."""
-    return isinstance(resolver, StaticNodeResolver) and all(
-        getattr(method, "__func__", None) in _STATIC_LOOKUPS
-        for method in (resolver.resolve_addressable, resolver.cached_owner)
-    )
 
 
 def _hosts(resolver: StaticNodeResolver) -> set[tuple[NodeId, str]]:

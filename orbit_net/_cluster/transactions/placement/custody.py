@@ -60,7 +60,7 @@ class Inventory:
     """The actors that have a state in ``participants``, for the check of their placement."""
 
     def __init__(self, participants: DurableParticipants) -> None:
-        host = host_of(participants)
+        self._host = host = host_of(participants)
         self._core = host.core
         self._tasks = host.driver.tasks
         self.is_in_custody = host.admission is not None
@@ -70,6 +70,10 @@ class Inventory:
         """Return the actors with a committed or prepared state."""
         prepared = [actor for (actor, _), state in self._core.votes.items() if state is not None]
         return [*self._core.states, *prepared]
+
+    async def verify_log(self) -> None:
+        """Raise :class:`ConfigurationError` if another node reports that this node's states are in another folder."""
+        await self._host.verify_log()
 
     def has_state(self, actor: AddressableReference) -> bool:
         """Return whether an actor has a committed state."""
