@@ -32,6 +32,7 @@ from support.by_hand import (
     prepare_of,
     run_transaction,
     running,
+    without_streams,
 )
 
 pytestmark = pytest.mark.anyio
@@ -166,6 +167,7 @@ async def test_coordinator_whose_log_is_in_memory_sends_its_commits_once_more_wh
                 await world.stop("c")
 
         world.registry.add(LEDGER, Ledger(stop_c))
+        without_streams(world.nodes["app"])  # the attempts to open one would trip the circuit breaker of c
         await run_transaction(world.nodes["app"], {CHECKING: -2, SAVINGS: 1, LEDGER: 1})
         world.network.down.add("app:1")
         await world.start("c")
