@@ -82,7 +82,7 @@ async def main() -> None:
             rafts[node] = await stack.enter_async_context(raft)
             bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
             bank.register("Account", Account())
-            streams, health = OrbitConnectionService(node, echo, strict_drain=True), OrbitHealthService()
+            streams, health = OrbitConnectionService(node, echo), OrbitHealthService()
             server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
             [addresses[node]] = await server.listen("127.0.0.1:0")
             host, _, port = addresses[node].rpartition(":")

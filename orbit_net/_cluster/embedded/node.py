@@ -180,7 +180,7 @@ class EmbeddedNode(Openable):
     def _connection_service(self, invoke: Any, security: ClusterSecurity | None) -> object:
         from orbit_net.actors import OrbitConnectionService  # noqa: PLC0415 - only if used
 
-        return OrbitConnectionService(self._topology.own, invoke, security=security, strict_drain=True)
+        return OrbitConnectionService(self._topology.own, invoke, security=security)
 
     @property
     def transactions(self) -> TransactionNode:

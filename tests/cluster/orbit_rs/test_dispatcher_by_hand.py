@@ -82,9 +82,8 @@ class Result(str):
 class Worker:
     """Serves jobs, and starts a new server whenever one has ended."""
 
-    def __init__(self, network, random, options):
+    def __init__(self, network, random):
         self.network = network
-        self.options = options
         self.process = Interruptible(random)
         self.runs = Counter()
         self.results = weakref.WeakValueDictionary()
@@ -98,7 +97,7 @@ class Worker:
 
     async def _serve(self):
         self.service = orbit.OrbitConnectionService(
-            orbit.NodeId("worker"), self.invoke, max_in_flight=IN_FLIGHT, max_unanswered=QUOTA, **self.options
+            orbit.NodeId("worker"), self.invoke, max_in_flight=IN_FLIGHT, max_unanswered=QUOTA
         )
         try:
             async with Server([self.service]) as self.server:
@@ -125,10 +124,9 @@ class Worker:
 class Dispatcher:
     """Sends each of its jobs until the job may have run, on one stream after another."""
 
-    def __init__(self, name, channel, random, longest_pause):
+    def __init__(self, name, channel, random):
         self.stub = orbit.ConnectionServiceStub(channel)
         self.random = random
-        self.longest_pause = longest_pause
         self.attempt = Interruptible(random)
         self.read_delay = 0.0
         self.stalls = False
@@ -167,7 +165,7 @@ class Dispatcher:
             self.outcomes |= dict.fromkeys(unanswered, "unknown")
 
     async def _send(self, stream, unanswered):
-        pause = self.random.choice([0, 0, 0.02, self.longest_pause])
+        pause = self.random.choice([0, 0, 0.02, 0.5])
         with suppress(RpcError):  # the receiver gets it too
             for _ in range(min(len(self.waiting), 20)):
                 number = self.waiting.pop(0)
@@ -227,22 +225,19 @@ async def inject_faults(random, worker, dispatchers, tasks):
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.parametrize(
-    ("options", "longest_pause"), [({}, 0.05), ({"strict_drain": True}, 0.5)], ids=["default", "strict"]
-)
-async def test_every_job_is_accounted_for_and_runs_at_most_once_under_faults(seed, options, longest_pause):
+async def test_every_job_is_accounted_for_and_runs_at_most_once_under_faults(seed):
     random = Random(seed)
     with anyio.fail_after(3_600):
         async with anyio.create_task_group() as tasks:
             network = SlowNetwork(tasks, SlowLink(rtt=0.01, mbit=1_000))
-            worker = Worker(network, Random(random.random()), options)
+            worker = Worker(network, Random(random.random()))
             tasks.start_soon(worker.run)
             await anyio.wait_all_tasks_blocked()
             dispatchers = []
 
             async def dispatch(name, random):
                 async with Channel(TARGET, connector=network.connector(TARGET), settings=SETTINGS) as channel:
-                    dispatcher = Dispatcher(name, channel, random, longest_pause)
+                    dispatcher = Dispatcher(name, channel, random)
                     dispatchers.append(dispatcher)
                     await dispatcher.run()
 
