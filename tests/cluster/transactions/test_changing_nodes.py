@@ -221,12 +221,15 @@ async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_write
         await node_in(tmp_path, "a", wrap(listing("ab"))).open()
 
 
-async def test_manual_states_that_the_resolver_had_placed_are_checked(tmp_path):
+async def test_manual_states_that_the_resolver_had_placed_are_checked_until_the_pins_are_deleted(tmp_path):
     async with node_in(tmp_path, "a", listing("a")) as node:
         await write(node, ACCOUNTS, manual=True)
         await until((tmp_path / "a" / "votes" / ".pinned.json").exists)
-    with pytest.raises(ConfigurationError, match="move_states"):
+    with pytest.raises(ConfigurationError, match=r"move_states.*delete votes/\.pinned\.json"):
         await node_in(tmp_path, "a", listing("ab")).open()
+    (tmp_path / "a" / "votes" / ".pinned.json").unlink()
+    async with node_in(tmp_path, "a", listing("ab")) as node:
+        assert node.state(placed_on(B, "ab")[0]) == 90
 
 
 async def test_pinned_states_without_their_file_are_neither_reported_nor_moved(tmp_path, caplog):

@@ -218,11 +218,14 @@ class PlacementCheck:
 
     def _describe(self, misplaced: dict[AddressableReference, NodeId]) -> str:
         actor, owner = next(iter(misplaced.items()))
-        return (
+        text = (
             f"{self._node_id} stores {len(misplaced)} states that its resolver places on other nodes, such as "
             f"{quoted(str(actor))} on {owner}, where they would restart from their initial state. Stop all nodes. Then "
             "restore the previous list of nodes, or move the states with orbit_net.transactions.move_states()"
         )
+        if not self._inventory.is_in_custody and self._inventory.possibly_manual(misplaced):
+            text += f". If the program places these actors with node=, delete votes/{PINNED} instead"
+        return text
 
 
 async def _record_hosts(resolver: StaticNodeResolver, log: Path) -> None:
