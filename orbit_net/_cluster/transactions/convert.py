@@ -5,7 +5,7 @@ Each converter has ``to_proto`` and its inverse ``from_proto``. For an invalid f
 
 Converting a message to protobuf and back changes only these things:
 
-- An actor's key loses its type, so the integer key 42 becomes ``"42"`` (:func:`~orbit_net.transactions.as_text`).
+- An actor's key loses its type, so the integer key 42 becomes ``"42"``.
 - The timeout of a Prepare is rounded up to whole milliseconds.
 - An invalid trace context is dropped.
 """
