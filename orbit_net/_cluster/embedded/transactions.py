@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._base.validation import invalid_argument
 from orbit_net._cluster.embedded.claims.agreement import Agreement
+from orbit_net._cluster.transactions.coordinating.coordinator import engine_of
 from orbit_net._cluster.transactions.placement.hosts_resolver import resolver_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.transactions import PostgresParticipant, TransactionNode
@@ -37,12 +38,12 @@ def assemble_transactions(
     """Return the components of a node whose ``storage`` is a folder, or the connection string of a shared log."""
     resolver = resolver_of(topology.hosts, topology.addresses)
     if isinstance(storage, str):
-        node = TransactionNode(topology.own, resolver, shared_log=storage, security=security, strict_placement=True)
+        node = TransactionNode(topology.own, resolver, shared_log=storage, security=security)
         _tolerate_outage_at_start(node)
         folder = ""
     else:
         directory = storage.transactions
-        node = TransactionNode(topology.own, resolver, directory=directory, security=security, strict_placement=True)
+        node = TransactionNode(topology.own, resolver, directory=directory, security=security)
         folder = str(storage.path.absolute())
     for actor_type in topology.hosted_types:
         if not folder and not isinstance(participants[actor_type], PostgresParticipant):
@@ -59,8 +60,9 @@ def _tolerate_outage_at_start(node: TransactionNode) -> None:
     """uvicorn and gunicorn stop all workers if one fails to start."""
     from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica  # noqa: PLC0415 - rarely used
 
-    assert isinstance(node.coordinator, CoordinatorReplica)
-    node.coordinator.tolerate_outage_at_start()
+    replica = engine_of(node.coordinator)
+    assert isinstance(replica, CoordinatorReplica)
+    replica.tolerate_outage_at_start()
 
 
 def _log_ids(replaces: str | None) -> tuple[int, ...]:

@@ -32,6 +32,7 @@ from support.by_hand import (
     prepare_of,
     run_transaction,
     running,
+    without_streams,
 )
 
 pytestmark = pytest.mark.anyio
@@ -166,6 +167,7 @@ async def test_coordinator_whose_log_is_in_memory_sends_its_commits_once_more_wh
                 await world.stop("c")
 
         world.registry.add(LEDGER, Ledger(stop_c))
+        without_streams(world.nodes["app"])  # the attempts to open one would trip the circuit breaker of c
         await run_transaction(world.nodes["app"], {CHECKING: -2, SAVINGS: 1, LEDGER: 1})
         world.network.down.add("app:1")
         await world.start("c")
@@ -220,7 +222,7 @@ async def test_participant_presumes_an_abort_if_an_own_sender_passes_on_the_answ
             return StatusResponse(message.transaction_id, coordinator.FORGOTTEN)
         return None
 
-    sender = create_autospec(orbit.GrpcTransactionMessageSender, instance=True)
+    sender = create_autospec(orbit.TransactionMessageSender, instance=True)
     sender.send_message = send_message
     prepare = prepare_of({CHECKING: -1})
     async with DurableParticipants(orbit.NodeId("b"), sender) as participants:

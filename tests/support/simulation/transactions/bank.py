@@ -42,9 +42,7 @@ def resolver_of(hosted):
 
 def _variant_of(seed, random):
     """Return a random variant. Every second seed has streams, and every eighth also a program's own resolver."""
-    variant = Variant.of(random)
-    transactions = replace(variant.transactions, batch_messages=seed % 8 == 6)
-    return replace(variant, exchanges=seed % 2 == 0, transactions=transactions)
+    return replace(Variant.of(random), exchanges=seed % 2 == 0, own_resolver=seed % 8 == 6)
 
 
 class Bank:
@@ -167,7 +165,7 @@ class Bank:
         """Resolve stuck in-doubt transactions as an operator would, following the other participants."""
         for member in self.members.values():
             if member.host.up and member.serving:
-                for identity in member.participants.doubtful:
+                for identity in member.participants.in_doubt_transactions:
                     if self.members[identity.coordinator.key].leaves_in_doubt(identity):
                         member.host.spawn(self._resolve, member, identity)
         self.world.after(2.0, self._operate)
