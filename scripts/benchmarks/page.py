@@ -631,7 +631,7 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         - *grpcio* is a plain two-phase commit on `grpc.aio`, with protobuf in C. It has locks and timeouts, but no
           recovery, resending, detection of duplicates or checkpoints.
         - *orbit_net* is `TransactionNode` with `StaticNodeResolver`.
-        - *own resolver* has only `resolve_node` and `resolve_addressable`, and sets `batch_messages=True`.""",
+        - *own resolver* has only `resolve_node` and `resolve_addressable`.""",
         {title: _relative(work, ["total_us"]) for title, work in _TRANSFERS.items()}
         | {"1 caller, coordinator/participants": _relative("one")}
         | {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _TRANSFERS.items()}

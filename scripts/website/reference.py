@@ -49,7 +49,6 @@ _FACADES = {"orbit_net.orbit_rs"}
 
 _PLUMBING = {
     "ConnectionPool": ("endpoint",),
-    "GrpcTransactionMessageSender": ("begin_broadcast", "by_hand"),
     "OrbitConnectionService": ("exposed",),
     "RaftConsensus": ("recognition", "snapshot_travels"),
     "RaftService": ("exposed",),

@@ -244,7 +244,7 @@ def hosts(*nodes):
 
 
 def strict_node(node_id, folder):
-    node = TransactionNode(node_id, hosts(A, B), directory=folder, strict_placement=True)
+    node = TransactionNode(node_id, hosts(A, B), directory=folder)
     node.register("Account", Balance())
     return node
 

@@ -121,7 +121,7 @@ async def transfer_once(node, point, number, nodes):
     emit("committed")
     while not os.path.exists("fail"):
         await anyio.sleep(0.02)
-    log = node.coordinator._shared_log
+    log = node.coordinator._engine._shared_log
     run = log._run
 
     def failing(work):

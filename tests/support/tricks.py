@@ -31,9 +31,7 @@ INSTANCE_PATCHES = {
 }
 """Changes to a single object of another library. The probe is ``cluster/transactions/postgres/test_apply.py``."""
 
-SOURCE = {
-    "_cluster/transactions/participating/deletions.py": "parses a participant's apply, to warn of a missing return",
-}
+SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {

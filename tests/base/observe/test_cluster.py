@@ -298,7 +298,7 @@ async def test_repeated_transaction_messages_emit_each_participant_phase_once(or
     with Witness(TransactionPhase) as witness, Metrics() as metrics:
         async with participants() as node:
             for order in orders.split():
-                reply = node.obey(ACTOR, known[order], lambda answer: None)
+                reply = node._host.submit(ACTOR, known[order], lambda answer: None)
                 if not awaited:
                     reply.drop()
             await node.status(ACTOR, one)
@@ -314,7 +314,7 @@ async def test_vote_that_waits_for_a_lock_is_emitted_once_when_it_is_cast(waitin
     with Witness(TransactionPhase) as witness:
         async with participants() as node:
             await node.prepare(ACTOR, younger, debit(1))
-            replies = [node.obey(ACTOR, Prepare(older, debit(1)), answers.append) for _ in range(2)]
+            replies = [node._host.submit(ACTOR, Prepare(older, debit(1)), answers.append) for _ in range(2)]
             for reply in replies[waiting:]:
                 reply.drop()
             await node.status(ACTOR, older)
@@ -331,7 +331,7 @@ async def test_2pc_yes_vote_is_not_reported_to_observers_if_an_abort_arrives_bef
     with Witness(TransactionPhase) as witness:
         async with participants(DiskVoteLog(tmp_path / "votes")) as node:
             for order in (Prepare(one, debit(1)), Abort(one, "another has said no")):
-                node.obey(ACTOR, order, lambda answer: None)
+                node._host.submit(ACTOR, order, lambda answer: None)
             await node.status(ACTOR, one)
     assert steps(witness, one) == [ABORTED]
 

@@ -298,7 +298,7 @@ async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
         await prepare("admin", younger)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(prepare, "guest", older)
-            await until(lambda: len(participants._calls) == 1)
+            await until(lambda: len(participants._host._calls) == 1)
             await call_as("admin", commit)
     assert users("admin", "guest") == ["admin", "none"]
     assert roundings[-1] == "kept"

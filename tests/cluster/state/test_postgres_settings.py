@@ -194,7 +194,6 @@ def password_in(tmp_path, content, host="db", mode=0o600):
         (b"\\:\\:1:*:*:*:a\\:b\\\\ #c :comment", "::1", "a:b\\ #c "),
         (b"localhost:*:*:*:yes", "/var/run/postgresql", "yes"),
         ("db:*:*:*:größe\r\n".encode("utf-8-sig"), "db", "größe"),
-        ("db:*:*:*:größe\r\n".encode("utf-16"), "db", "größe"),
         (b"# caf\xe9\ndb:*:*:*:caf\xe9", "db", "caf\udce9"),
     ],
 )
@@ -208,7 +207,6 @@ def test_first_matching_entry_of_the_password_file_is_used(tmp_path, content, ho
         (b"*:*:*:*:s3cret", 0o640, "change its mode to 600"),
         (b"other:*:*:*:s3cret", 0o600, "no entry for db:5432:bank:orbit"),
         (b"\ndb:bank:orbit:s3cret", 0o600, "line 2 is not host:port"),
-        ("*:*:*:*:s3cret".encode("utf-16")[:-1], 0o600, "not valid UTF-16"),
     ],
 )
 def test_unusable_password_file_is_explained(tmp_path, content, mode, cause):

@@ -69,7 +69,7 @@ class Bank:
     def node(self, name, node_id, security):
         hosts = NodeCapabilities(("Account",))
         nodes = [NodeInfo(A, "127.0.0.1", self._unused), NodeInfo(B, "localhost", self.front, hosts)]
-        options = {"directory": self._folder / name, "security": security, "strict_placement": True}
+        options = {"directory": self._folder / name, "security": security}
         node = TransactionNode(node_id, StaticNodeResolver(nodes), **options)
         if node_id == B:
             node.register("Account", Account())

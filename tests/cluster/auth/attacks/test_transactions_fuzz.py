@@ -230,7 +230,7 @@ async def test_honest_transactions_commit_while_a_node_receives_fuzzed_messages(
     answers = Counter()
     async with bank("a", "b", "c", secure=secure) as cluster:
         await transfer(cluster.nodes["a"], account("b"), account("c"), 0)
-        ids = list(cluster.nodes["a"].coordinator._core.ended) if member else []
+        ids = list(cluster.nodes["a"].coordinator._engine._core.ended) if member else []
         fuzz = Fuzz(seed, "c" if member else "mallory", ids)
         proof = cluster.nodes["c"].sender.pool if member else None
         done = anyio.Event()

@@ -20,10 +20,16 @@ __all__ = ["Member"]
 
 
 class LinearizableResolver(EtcdNodeResolver):
-    """As a subclass, it gets no serializable reads."""
+    """Makes no serializable reads."""
+
+    async def _resolve_for_routing(self, reference):
+        return await self.resolve_addressable(reference)
+
+    async def _claim_for_routing(self, reference, *, is_expected):
+        return await self.claim(reference)
 
 
-class GatewayResolver(EtcdNodeResolver):
+class GatewayResolver(LinearizableResolver):
     """Sends each call to any host and names no lease, as clients and Orbit-RS do. That host must find the owner.
 
     It stops after the faults: the final checks require that a cancellation reaches the actor, and none is forwarded.
