@@ -8,7 +8,6 @@ range than other durations: it may also be zero or negative (already expired) or
 from __future__ import annotations
 
 import math
-from dataclasses import fields
 from datetime import timedelta
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -208,12 +207,6 @@ def instance(name: str, value: Any, kind: type[Kind], *, optional: bool = True) 
         # What is passed in place of a class that holds secrets is usually the secret itself.
         secret = getattr(kind, "_holds_secrets", False) and not isinstance(value, (int, type))
         raise invalid_argument(name, value, f"{_a(kind.__name__)}{', or None' if optional else ''}", secret=secret)
-
-
-def configuration(name: str, value: Any, kind: type) -> None:
-    """Check that a value is None or has the fields of the dataclass ``kind``, as a subclass or a wrapper does."""
-    if value is kind or not all(hasattr(value, field.name) for field in fields(kind)):
-        instance(name, value, kind)
 
 
 def capable(name: str, value: Any, methods: Iterable[str]) -> None:

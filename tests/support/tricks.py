@@ -10,7 +10,6 @@ Each private name also needs a probe in ``tests/base/test_private_attributes.py`
 
 FRAMES = {
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
-    "_base/deprecation.py": "points a warning at the user's line; Python 3.11 has no skip_file_prefixes",
     "_cluster/actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
     "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
@@ -35,11 +34,9 @@ SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {
-    "_base/deprecation.py": "skips the frames of importlib by their file name",
     "_cluster/actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
     "_cluster/actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
     "_cluster/actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
-    "_cluster/actors/durable/schema/schemas.py": "finds the methods of reminders by the names near set_reminder",
     "_rpc/codec/classes/replace.py": "recognises the frame of dataclasses.replace",
     "_rpc/codec/merging/google.py": "finds whether protobuf's parser takes a depth",
     "_rpc/codec/parsers.py": "recognises a dataclass's generated __init__ by its file name",
@@ -90,7 +87,6 @@ PLACEHOLDERS = {
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
-    "_base/deprecation.py",
     "_base/public.py",
     "_cluster/actors/actor_type.py",
     "_cluster/actors/durable/definition.py",

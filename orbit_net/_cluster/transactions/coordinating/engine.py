@@ -19,7 +19,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.coordinators import CoordinatorStatus, open_coordinators
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json
-from orbit_net._base.validation import Timeout, configuration, duration
+from orbit_net._base.validation import Timeout, duration, instance
 from orbit_net._cluster.feature_settings import TransactionConfig
 from orbit_net._cluster.transactions.coordinating.attempts import Attempts
 from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
@@ -103,7 +103,7 @@ class CoordinatorEngine(Openable):
         random: Random | None = None,
     ) -> None:
         self.node_id = node_id
-        configuration("config", config, TransactionConfig)
+        instance("config", config, TransactionConfig)
         if log is not None:
             check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
         self.config = config or TransactionConfig()

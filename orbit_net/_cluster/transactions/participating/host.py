@@ -14,7 +14,7 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.user_errors import reraise_fatal, reraise_for_caller
 from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._base.observe.topics import observed
-from orbit_net._base.validation import configuration, instance
+from orbit_net._base.validation import instance
 from orbit_net._cluster.feature_settings import ParticipantConfig
 from orbit_net._cluster.transactions.behaviour import check_behaviour
 from orbit_net._cluster.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
@@ -205,7 +205,7 @@ class ParticipantHost(Openable):
         config: ParticipantConfig | None = None,
     ) -> None:
         self.node_id = node_id
-        configuration("config", config, ParticipantConfig)
+        instance("config", config, ParticipantConfig)
         if log is not None:
             check_log(log, "a VoteLog, such as DiskVoteLog(folder)", (DiskLog, MemoryLog))
         self.config = config or ParticipantConfig()
