@@ -160,14 +160,11 @@ def _pages(names: dict[str, list[str]]) -> dict[str, str]:
         own, others, repeated = [], [], set()
         for name, value in values.items():
             first = seen.setdefault(id(value), module)
-            standard = getattr(value, "__name__", name)
             if first != module and module in _FACADES:
                 own.append(name)
                 repeated.add(name)
             elif first != module:
                 others.append(f"- `{name}`: see [`{first}`]({first.removeprefix('orbit_net.')}.md)\n")
-            elif standard != name and values.get(standard) is value:
-                others.append(f"- `{name}`: an alias of {{py:obj}}`~{module}.{standard}`\n")
             else:
                 own.append(name)
         texts[module] = _PAGE.format(

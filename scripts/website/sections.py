@@ -35,7 +35,7 @@ _SECTIONS = {
         "Two-phase commit": "TransactionError Transaction*",
         "Raft and storage": "RaftError NotLeader ProposalDropped OutcomeUnknown StateMachineFailed Storage*",
     },
-    "status": {_MAIN: "Status", "Conversions": "status_* STATUS_*"},
+    "status": {_MAIN: "Status"},
     "details": {_MAIN: "RichStatus StatusDetailsCodec", "Detail messages": "ErrorInfo *"},
     "interceptor": {_MAIN: "Interceptor Call"},
     "codec": {_MAIN: "Codec"},
@@ -58,7 +58,6 @@ _SECTIONS = {
         "Actor references": "AddressableReference *Reference AddressableLease Key *Key key_*",
         "Nodes": "NodeId NodeInfo NodeCapabilities NodeLease NodeStatus",
         "Protobuf converters": "*Converter",
-        "Limits": "MAX_*",
         "Messages": "Message Invocation* *",
     },
     "directory": {_MAIN: "StaticNodeResolver EtcdNodeResolver Etcd*", "Placement": "Placement by_tags choose"},
@@ -72,7 +71,6 @@ _SECTIONS = {
         _MAIN: "TransactionNode TransactionCoordinator OpenTransaction Behaviour PostgresParticipant "
         "TransactionOperation *Attempt*",
         "Settings": "*Config",
-        "Sans-IO cores": "*Core",
         "Participants": "*Participant* ActorState",
         "Logs": "*Log Stored*",
         "Transport": "TransactionService *Sender BroadcastResult Delivery retry_table",
@@ -86,7 +84,7 @@ _SECTIONS = {
         "Transport": "*Transport RaftService Receiver start_raft_server",
         "Commands": "*Command CoordinatorAssignment ElectLeader HeartBeat Node* *_command",
         "Messages": "Message *Request *Response InstallSnapshot TimeoutNow",
-        "Sans-IO core": "RaftCore Core* RaftLog Read*",
+        "Sans-IO core": "Core* Read*",
     },
     "security": {_MAIN: "ClusterSecurity ClusterSecret node_uri"},
     "observe": {
@@ -101,8 +99,8 @@ _SECTIONS = {
     "compiler": {_MAIN: "compile_protos load_protos generate write CompileError", "Comparing output": "*files*"},
     "net": {
         _MAIN: "connect listen Peer Connection *Stream",
-        "Addresses": "*Address parse_* lookup split_scheme targets_of",
-        "TLS and proxies": "Credentials *_for ENVIRONMENT",
+        "Addresses": "*Address parse_* lookup",
+        "TLS and proxies": "Credentials ENVIRONMENT",
     },
     "orbit_rs": {
         "Streaming": "OrbitConnectionService ConnectionServiceStub current_message",

@@ -69,7 +69,7 @@ def test_every_example_imports_each_name_from_the_module_of_its_subject():
         "import orbit_net.raft",
         "from orbit_net.orbit_rs import (\n    VoteRequest,\n    NodeId,\n)",
         "from orbit_net.orbit_rs import HealthServiceStub",
-        "from orbit_net.actors import Actor",
+        "from orbit_net.orbit_rs import OrbitConnectionService",
         "from orbit_net.client import Channel, TlsConfig",
     ],
 )

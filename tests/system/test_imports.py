@@ -16,7 +16,7 @@ pytestmark = pytest.mark.once
 FEW = [
     *("betterproto2", "csv", "dateutil", "email", "importlib.metadata", "json", "zipfile"),
     *("grpclib.client", "grpclib.server", "orbit_net.grpclib", "orbit_net.proto", "orbit_net.telemetry"),
-    *("orbit_net._base.moved", "orbit_net._cluster", "orbit_net._tools"),
+    *("orbit_net._cluster", "orbit_net._tools"),
     *("orbit_net._base.observe.calls", "orbit_net._base.observe.connections", "orbit_net._base.observe.observation"),
     *(
         "orbit_net._rpc.codec.generators.compilation",

@@ -53,11 +53,10 @@ print(raft.decode_command(raft.encode_command(command)) == command)
     assert output_of(program) == ["True"]
 
 
-def test_orbit_rs_brings_the_other_modules_and_their_message_types():
+def test_orbit_rs_brings_the_message_types_of_the_other_modules():
     program = """
 import orbit_net.orbit_rs
-print(orbit_net.security.ClusterSecret.__name__, hasattr(orbit_net, "sever"))
 from orbit_net.proto.google.protobuf import Any
 print(type(Any(type_url="type.googleapis.com/mvccpb.KeyValue").unpack()).__name__)
 """
-    assert output_of(program) == ["ClusterSecret", "False", "KeyValue"]
+    assert output_of(program) == ["KeyValue"]

@@ -430,6 +430,6 @@ async def test_stream_with_its_own_traceparent_gets_no_second_one():
             assert await read_all(stream) == ({1: [own]}, Status.OK)
 
 
-def test_service_with_a_str_as_its_node_id_is_refused():
+async def test_service_with_a_str_as_its_node_id_is_refused():
     with pytest.raises(orbit.ConfigurationError, match="node_id is 'worker'; it must be a NodeId"):
         orbit.OrbitConnectionService("worker", Jobs().invoke)

@@ -28,7 +28,7 @@ async def test_sqlite_file_is_private_and_created_on_first_use(tmp_path):
 
 async def test_write_ahead_log_of_a_killed_process_is_synced_before_it_is_read(tmp_path, monkeypatch):
     folder, synced = unpack("state-1", tmp_path) / "sqlite", []
-    monkeypatch.setattr(sqlite.LocalFiles, "_sync", staticmethod(lambda file: synced.append(os.fstat(file).st_ino)))
+    monkeypatch.setattr("orbit_net._cluster.wal.files._DATA_SYNC", lambda file: synced.append(os.fstat(file).st_ino))
     async with store_of(data=folder) as store:
         await store.prepare()
         assert synced == [(folder / "state.db-wal").stat().st_ino]

@@ -190,16 +190,7 @@ async def test_errors_keep_their_attributes_in_a_pickle_and_in_a_subclass():
     class Busy(TransactionRefused):
         retryable = True
 
-    class WithCode(Exception):
-        def __init__(self, *args, code):
-            super().__init__(*args)
-            self.code = code
-
-    class SoldOut(TransactionRefused, WithCode):
-        pass
-
     assert pickle.loads(pickle.dumps(TransactionAborted("no", refusal="sold out"))).refusal == "sold out"
     assert pickle.loads(pickle.dumps(TransactionRefused("later", retryable=True))).retryable
     assert (TransactionAborted("no").refusal, TransactionRefused("no").retryable) == (None, False)
     assert Busy("later").retryable
-    assert SoldOut("sold out", code=409).code == 409

@@ -38,7 +38,7 @@ async def connect(address: Address, *, tcp_keepalive: float | None = None) -> So
     """Connect to ``address``. Raises :class:`ConnectError` with the system's reason.
 
     A host name is resolved, and its addresses are raced (RFC 8305). ``tcp_keepalive`` is as for
-    :func:`~orbit_net.net.prepare_socket`. Cancellation closes any socket that was opened.
+    ``prepare_socket``. Cancellation closes any socket that was opened.
     """
     return await connect_with(lookup, address, tcp_keepalive)
 

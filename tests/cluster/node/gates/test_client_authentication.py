@@ -157,3 +157,10 @@ async def test_authentication_without_security_and_a_node_outside_a_handler_are_
     async with OrbitNode(config):
         with pytest.raises(LocalProtocolError):
             current_node()
+
+
+async def test_assigning_authentication_to_a_node_is_an_error():
+    node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a"}, security=SECRET))
+    with pytest.raises(AttributeError, match="authenticate"):
+        node.authenticate = BearerAuthentication(verify)
+    assert node.authenticate is None
