@@ -12,6 +12,7 @@ A generator pauses while its client is slow.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from contextvars import copy_context
 from functools import partial
 from inspect import isasyncgen, isasyncgenfunction, isawaitable, iscoroutinefunction, unwrap
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
@@ -24,11 +25,14 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
+    from contextvars import Context, ContextVar
     from types import CoroutineType
 
     from grpclib.const import Cardinality
 
     from orbit_net._rpc.server.call import ServerStream
+
+    Assignments = list[tuple[ContextVar[Any], Any]]
 
 Arguments = ParamSpec("Arguments")
 Owner = TypeVar("Owner")
@@ -102,7 +106,9 @@ class PlainMethod:
             result = self._method(argument)
         else:
             thread = HandlerThread(stream)
-            result = await thread.run(partial(self._call_in_thread, thread, stream, argument))
+            result, assigned = await thread.run(partial(self._call_in_thread, thread, stream, argument))
+            for variable, value in assigned:
+                variable.set(value)
         if not self._server_streaming:
             await stream.send_message(await result if isawaitable(result) else result)
         elif result is _SENT:
@@ -110,23 +116,32 @@ class PlainMethod:
         elif hasattr(result, "__aiter__"):
             await send_all(stream, result)
         elif isawaitable(result):
-            await (result if self._client_streaming else send_result(stream, result))
+            await (converse if self._client_streaming else send_result)(stream, result)
         elif isinstance(result, Iterator):
             thread = HandlerThread(stream)
             await thread.run(partial(_send_each, thread, stream, result))
         else:
             raise _not_a_stream(stream)
 
-    def _call_in_thread(self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object) -> object:
+    def _call_in_thread(
+        self, thread: HandlerThread, stream: ServerStream[Any, Any], argument: object
+    ) -> tuple[Any, Assignments]:
+        """Return the method's result, and the context variables that it has set for the part that runs on the loop."""
+        before = copy_context()
         try:
             result = self._method(argument)
             if self._server_streaming and _is_responses(result):
                 _send_each(thread, stream, result)
-                return _SENT
+                return _SENT, []
         except (RuntimeError, ConfigurationError) as error:  # what event loops and channels raise in another thread
             error.add_note(f"{stream.method} runs in a thread. If it needs the event loop, make it 'async def'.")
             raise
-        return result
+        return result, _assigned_since(before) if _is_async(result) else []
+
+
+def _assigned_since(before: Context) -> Assignments:
+    now = copy_context().items()
+    return [(variable, value) for variable, value in now if variable not in before or before[variable] is not value]
 
 
 def _is_async(result: object) -> bool:
@@ -187,6 +202,12 @@ async def send_all(stream: ServerStream[Any, Any], replies: Any) -> None:
 async def send_result(stream: ServerStream[Any, Any], sending: Awaitable[object]) -> None:
     """Await a method that sends its responses itself. Raises :class:`TypeError` if it returns one instead."""
     if await sending is not None:
+        raise _not_a_stream(stream)
+
+
+async def converse(stream: ServerStream[Any, Any], conversation: Awaitable[object]) -> None:
+    """Await a bidirectional method. Raises :class:`TypeError` if it returns a generator, which would never run."""
+    if isasyncgen(await conversation):
         raise _not_a_stream(stream)
 
 

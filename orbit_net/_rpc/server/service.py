@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from grpclib.const import Cardinality
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.server.blocking import PlainMethod, send_all
+from orbit_net._rpc.server.blocking import PlainMethod, converse, send_all
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -65,8 +65,11 @@ class Service(ABC):
         async def handle(stream: ServerStream[Any, Any]) -> None:
             await send_all(stream, method(stream))
 
+        async def handle_coroutine(stream: ServerStream[Any, Any]) -> None:
+            await converse(stream, method(stream))
+
         if iscoroutinefunction(method):
-            return method
+            return handle_coroutine
         if isasyncgenfunction(method) or _is_placeholder(self, method):
             return handle
         return PlainMethod(method, Cardinality.STREAM_STREAM).handle

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import threading
 from concurrent.futures import Executor
+from contextvars import ContextVar
 
 import anyio
 import pytest
@@ -260,3 +261,29 @@ async def test_unimplemented_streaming_method_needs_no_thread(shop):
         async with Channel(address) as channel, shop.services.ShopStub(channel).trade() as stream:
             with pytest.raises(RpcError, match="UNIMPLEMENTED"):
                 await stream.recv_message()
+
+
+async def test_context_variable_of_a_plain_handler_reaches_the_coroutine_that_it_returns(shop):
+    tenant = ContextVar("tenant", default="nobody")
+
+    class Shop(shop.services.ShopBase):
+        def get(self, request):
+            tenant.set(request.name)
+            return self._get()
+
+        async def _get(self):
+            return shop.Item(tenant.get())
+
+    async with ChannelFor([Shop()]) as channel:
+        assert await shop.services.ShopStub(channel).get(shop.Item("ann")) == shop.Item("ann")
+
+
+async def test_async_handler_that_returns_a_generator_does_not_end_with_ok(shop, caplog):
+    class Shop(shop.services.ShopBase):
+        async def trade(self, stream):
+            return (item async for item in stream)
+
+    async with ChannelFor([Shop()]) as channel:
+        with pytest.raises(RpcError, match="UNKNOWN"):
+            _ = [item async for item in shop.services.ShopStub(channel).trade([shop.Item()])]
+    assert "must use 'yield'" in caplog.text
