@@ -288,7 +288,8 @@ def review_steps(history: History, definition: ActorDefinition, schema: ActorSch
     for version in sorted({*steps, *recent, *(one.schema["version"] for one in history.entries)}):
         if version >= definition.version:
             continue
-        is_known = version in steps and (history.previous or schema)["version"] > version
+        was_deployed = (history.previous or schema)["version"] > version or history.has(schema)
+        is_known = version in steps and was_deployed
         step = steps[version] if is_known else _first_step(history, version, schema)
         if is_unfounded(history, definition, schema, version, step):
             step = step._replace(converts=())

@@ -174,6 +174,9 @@ async def test_new_version_without_a_step_fails_until_it_is_accepted_and_then_st
     cluster = await deploy(second := noted(2, steps))
     await accept(cluster, store, second)
     assert await balance(cluster, second) == 1250
+    for kind in (CENTS, second):
+        await cluster.restart(kind)
+    assert await balance(cluster, second) == 1250
     await cluster.restart(third := noted(3, {2: note}))
     assert await balance(cluster, third) == 1250
 
