@@ -156,6 +156,9 @@ def test_health_registry_does_not_accumulate_closed_event_loops(anyio_backend):
 def test_concurrency_limit_holds_across_event_loops_whose_calls_are_cancelled(anyio_backend):
     limit, inside, peaks = ConcurrencyLimit(2, queue=2 * THREADS), set(), []
 
+    class Call:
+        method = "/test.Service/Method"
+
     async def handle(call):
         inside.add(call)
         try:
@@ -168,8 +171,8 @@ def test_concurrency_limit_holds_across_event_loops_whose_calls_are_cancelled(an
         with anyio.fail_after(HANG):
             for _ in range(100):
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(limit, object(), handle)
-                    await limit(object(), handle)
+                    tasks.start_soon(limit, Call(), handle)
+                    await limit(Call(), handle)
                     tasks.cancel_scope.cancel()
 
     in_threads(lambda _: anyio.run(main, backend=anyio_backend))
