@@ -6,10 +6,11 @@ from orbit_net._base.lazy import lazy_exports
 from orbit_net._cluster.actors.actor_type import idempotent, reentrant, stored_as
 from orbit_net._cluster.actors.chain import CurrentInvocation, current_invocation
 from orbit_net._cluster.actors.hosting.actor_server import ActorServer
+from orbit_net._cluster.actors.links.settings import LinkSettings
 from orbit_net._cluster.actors.node import ActorNode
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.routing.connection_service import Invoke, OrbitConnectionService, current_message
-from orbit_net._cluster.actors.settings import ActorSettings, LinkSettings
+from orbit_net._cluster.actors.settings import ActorSettings
 from orbit_net._cluster.node.client.cluster_client import ClusterClient, connect
 
 if TYPE_CHECKING:

@@ -7,57 +7,29 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.observe.actors import (
     ActorActivated,
     ActorDeactivated,
-    InvocationEnded,
     InvocationRefused,
     InvocationRerouted,
     InvocationRetried,
-    InvocationStarted,
     ReminderFired,
     SaveEnded,
-    invocation_numbers,
 )
 from orbit_net._base.observe.directory import LookupEnded, LookupStarted, search_numbers
 from orbit_net._base.observe.topics import observed
+from orbit_net._cluster.actors.links.invocation_report import InvocationReport
 from orbit_net._cluster.model.message import context_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from typing import TypeAlias
 
-    from orbit_net._base.observe.calls import Side
-    from orbit_net._base.observe.topics import Audience
     from orbit_net.directory import ActorClaim
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, Failure, Invocation, InvocationFailure, NodeId
 
     Found: TypeAlias = tuple[NodeId, ActorClaim | None]
-
-
-class InvocationReport:
-    """Emits ``InvocationStarted`` when it is created, and ``InvocationEnded`` from :meth:`end`."""
-
-    __slots__ = ("_audience", "_began", "_now", "_number", "_side", "_what")
-
-    def __init__(
-        self, audience: Audience, side: Side, invocation: Invocation, fields: list[tuple[str, str]] | None = None
-    ) -> None:
-        self._audience = audience
-        self._side: Side = side
-        self._what = invocation.reference, invocation.method
-        self._number = next(invocation_numbers)
-        self._now = current_backend().clock
-        self._began = self._now()
-        fields = list(invocation.context) if fields is None else fields
-        audience.tell(InvocationStarted(self._number, side, *self._what, fields))
-
-    def end(self, outcome: str) -> None:
-        """Emit the invocation's outcome."""
-        seconds = self._now() - self._began
-        self._audience.tell(InvocationEnded(self._number, self._side, *self._what, seconds, outcome))
 
 
 async def reported(invocation: Invocation, ask: Callable[[Invocation], Awaitable[str]]) -> str:

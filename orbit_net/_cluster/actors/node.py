@@ -23,14 +23,14 @@ from orbit_net._cluster.actors.links.inbound_request import Received
 from orbit_net._cluster.actors.links.link_pool import LinkPool
 from orbit_net._cluster.actors.links.memory_quota import MOST_UNANSWERED
 from orbit_net._cluster.actors.links.peer_info import PeerInfo
+from orbit_net._cluster.actors.links.settings import LinkSettings, secured
 from orbit_net._cluster.actors.reference import ActorProxy, ActorRef
 from orbit_net._cluster.actors.routing.announcement import Departures, Inquiry, announce
-from orbit_net._cluster.actors.routing.connection_service import NodeService
 from orbit_net._cluster.actors.routing.deadlock import DeadlockDetector
 from orbit_net._cluster.actors.routing.handover import Handover
 from orbit_net._cluster.actors.routing.invocation_router import InvocationRouter
 from orbit_net._cluster.actors.routing.invoker import Invoker
-from orbit_net._cluster.actors.settings import LinkSettings, secured
+from orbit_net._cluster.actors.routing.node_service import NodeService
 from orbit_net._cluster.directory.lookup import Lookup
 from orbit_net._cluster.state.listing import KeyIterator, list_ids
 from orbit_net._cluster.state.store import check_store

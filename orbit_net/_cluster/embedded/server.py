@@ -9,6 +9,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._cluster.auth.cluster_security import authenticates_nodes
 from orbit_net._cluster.auth.member_gate import MemberGate
+from orbit_net._cluster.node.gates.client_gate import ClientGate, proven_member, warn_of_trusted_loopback
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import Server
@@ -68,9 +69,6 @@ def check_identifies_nodes(security: ClusterSecurity | None) -> None:
 def _client_gate(
     topology: Topology, security: ClusterSecurity, authenticate: Interceptor[Call] | None
 ) -> Interceptor[Call]:
-    from orbit_net._cluster.node.gates.client_gate import ClientGate, warn_of_trusted_loopback  # noqa: PLC0415 - only if used
-    from orbit_net._cluster.node.gates.proven_members import proven_member  # noqa: PLC0415 - only if used
-
     if authenticate is not None:
         warn_of_trusted_loopback(security)
     elif security.authorize is None:

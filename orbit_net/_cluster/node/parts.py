@@ -6,8 +6,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._cluster.actors.links.settings import LinkSettings
 from orbit_net._cluster.actors.node import ActorNode
-from orbit_net._cluster.actors.settings import LinkSettings
 from orbit_net._cluster.directory.etcd.resolver import prefer_hosts
 from orbit_net._cluster.node.directories import JoinedDirectory, PeerDirectory, etcd_arguments
 from orbit_net._cluster.node.members import Members

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._cluster.actors.actor_type import in_order, unwrapped
+from orbit_net._cluster.actors.links.arguments import in_order, unwrapped
 from orbit_net._cluster.actors.links.handshake import UnidentifiedPeers
 from orbit_net._cluster.actors.links.link import Link
 from orbit_net._cluster.actors.reference import ActorProxy

@@ -19,7 +19,7 @@ from orbit_net._base.aio.closing import working_task
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.actors import InvocationEnded
 from orbit_net._base.observe.topics import observed
-from orbit_net._cluster.actors.actor_stats import InvocationReport, emit_lifecycle
+from orbit_net._cluster.actors.actor_stats import emit_lifecycle
 from orbit_net._cluster.actors.chain import calling, comes_back, free
 from orbit_net._cluster.actors.failure import failure_of, refusal
 from orbit_net._cluster.actors.hosting.admission import BACKED_OFF, Admission, record
@@ -27,6 +27,7 @@ from orbit_net._cluster.actors.hosting.leased_work import LeasedWork
 from orbit_net._cluster.actors.hosting.mailbox import OVERLOADED, Mailbox
 from orbit_net._cluster.actors.hosting.runner import INTERRUPTED
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
+from orbit_net._cluster.actors.links.invocation_report import InvocationReport
 from orbit_net._cluster.actors.reply_to import BLOCKED, LOST
 from orbit_net._cluster.directory.incarnation import key_of_claim
 from orbit_net._rpc.call_variables import adopt

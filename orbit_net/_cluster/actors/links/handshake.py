@@ -15,7 +15,7 @@ from orbit_net.errors import ConnectError, DecodeError
 from orbit_net.model import InfoRequest, InfoResponse, Message, MessageConverter
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net._cluster.actors.links.settings import LinkSettings
     from orbit_net.client import ClientStream
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.shared import MessageProto

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._base.aio.tasks import Tasks
-    from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net._cluster.actors.links.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net.model import NodeId

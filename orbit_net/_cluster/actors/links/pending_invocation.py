@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._cluster.actors.actor_type import in_order, unwrapped
 from orbit_net._cluster.actors.failure import refusal
 from orbit_net._cluster.actors.fault import INTERRUPTIONS, Fault, classify
+from orbit_net._cluster.actors.links.arguments import in_order, unwrapped
 from orbit_net._cluster.actors.links.inbound_request import Received, dropped
 from orbit_net._cluster.actors.links.wire_message import WireMessage, opened
 from orbit_net._cluster.actors.reply_to import LOST, PLATFORM, TIMED_OUT

@@ -64,9 +64,9 @@ if TYPE_CHECKING:
     from orbit_net._cluster.actors.chain import WaitChain
     from orbit_net._cluster.actors.links.call_order import Route
     from orbit_net._cluster.actors.links.link_pool import LinkPool
+    from orbit_net._cluster.actors.links.settings import LinkSettings
     from orbit_net._cluster.actors.reply_to import ReplyTo
     from orbit_net._cluster.actors.routing.deadlock import DeadlockDetector
-    from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.directory.lookup import Lookup
     from orbit_net.model import AddressableReference, Invocation, NodeId, Target
 

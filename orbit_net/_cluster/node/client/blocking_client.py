@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._base.validation import Timeout
-    from orbit_net._cluster.actors.settings import LinkSettings
+    from orbit_net._cluster.actors.links.settings import LinkSettings
     from orbit_net._cluster.state.listing import KeyIterator
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor

@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.links.call_order import Line, Route
     from orbit_net._cluster.actors.links.pending_invocation import AwaitedInvocation
+    from orbit_net._cluster.actors.links.settings import LinkSettings
     from orbit_net._cluster.actors.reference import ActorRef
-    from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import AddressableReference, Int32Key, Key

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._cluster.actors.durable.turns.transaction import Transaction
+    from orbit_net._cluster.actors.links.settings import LinkSettings
     from orbit_net._cluster.actors.reference import Sender
     from orbit_net._cluster.actors.reply_to import ReplyTo
-    from orbit_net._cluster.actors.settings import LinkSettings
     from orbit_net._cluster.state.store import StateStore
     from orbit_net._rpc.transport.timers import Timers
     from orbit_net.model import AddressableReference, Invocation
