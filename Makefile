@@ -48,7 +48,7 @@ docs: .venv-full/group-docs ## build the documentation into site/
 
 record: .venv-full/installed ## rewrite the baselines: reference tables, golden files and Raft transcripts
 	$(BIN)/pytest -q --record $(addprefix tests/,docs/test_tables.py \
-		compiler/test_messages.py compiler/test_services.py cluster/raft/test_transcripts.py)
+		compiler/test_messages.py compiler/test_services.py transports/raft/test_transcripts.py)
 
 clean: ## remove environments and build output
 	rm -rf .venv .venv-* .tools .conformance dist site .mypy_cache .pytest_cache .ruff_cache .hypothesis $(TONIC)/Cargo.lock \

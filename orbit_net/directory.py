@@ -3,24 +3,24 @@
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
-from orbit_net._cluster.directory.incarnation import ActorClaim, Incarnation
-from orbit_net._cluster.directory.resolver import Directory, LeasedDirectory, NodeChange, NodeResolver
+from orbit_net._transports.common.directory.incarnation import ActorClaim, Incarnation
+from orbit_net._transports.common.directory.resolver import Directory, LeasedDirectory, NodeChange, NodeResolver
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.directory.etcd.client import EtcdClient
-    from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver
-    from orbit_net._cluster.directory.etcd.settings import EtcdSettings
-    from orbit_net._cluster.directory.placement import Placement, by_tags, choose
-    from orbit_net._cluster.directory.static import StaticNodeResolver
+    from orbit_net._actors.etcd.client import EtcdClient
+    from orbit_net._actors.etcd.resolver import EtcdNodeResolver
+    from orbit_net._actors.etcd.settings import EtcdSettings
+    from orbit_net._transports.common.directory.placement import Placement, by_tags, choose
+    from orbit_net._transports.common.directory.static import StaticNodeResolver
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.directory.etcd.client": ["EtcdClient"],
-            "orbit_net._cluster.directory.etcd.resolver": ["EtcdNodeResolver"],
-            "orbit_net._cluster.directory.etcd.settings": ["EtcdSettings"],
-            "orbit_net._cluster.directory.placement": ["Placement", "by_tags", "choose"],
-            "orbit_net._cluster.directory.static": ["StaticNodeResolver"],
+            "orbit_net._actors.etcd.client": ["EtcdClient"],
+            "orbit_net._actors.etcd.resolver": ["EtcdNodeResolver"],
+            "orbit_net._actors.etcd.settings": ["EtcdSettings"],
+            "orbit_net._transports.common.directory.placement": ["Placement", "by_tags", "choose"],
+            "orbit_net._transports.common.directory.static": ["StaticNodeResolver"],
         },
     )
 

@@ -7,8 +7,8 @@ from orbit_net._rpc.services.health.grpc_service import GrpcHealthService
 from orbit_net._rpc.services.health.registry import OVERALL, HealthRegistry, ServingStatus
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.node.health_service import OrbitHealthService
+    from orbit_net._transports.health import OrbitHealthService
 else:
-    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._cluster.node.health_service": ["OrbitHealthService"]})
+    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._transports.health": ["OrbitHealthService"]})
 
 __all__ = ["OVERALL", "GrpcHealthService", "HealthRegistry", "OrbitHealthService", "ServingStatus"]

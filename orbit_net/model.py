@@ -1,6 +1,7 @@
 """Value types of the cluster layer (node IDs, actor references, leases, messages) and their protobuf converters."""
 
-from orbit_net._cluster.model.convert import (
+from orbit_net._base.node_id import NodeId
+from orbit_net._transports.common.model.convert import (
     AddressableLeaseConverter,
     AddressableReferenceConverter,
     KeyConverter,
@@ -12,17 +13,17 @@ from orbit_net._cluster.model.convert import (
     NodeStatusConverter,
     TimestampConverter,
 )
-from orbit_net._cluster.model.convert_message import (
+from orbit_net._transports.common.model.convert_message import (
     InvocationConverter,
     InvocationReasonConverter,
     MessageContentConverter,
     MessageConverter,
     MessageTargetConverter,
 )
-from orbit_net._cluster.model.info import NodeCapabilities, NodeInfo, NodeStatus
-from orbit_net._cluster.model.key import Int32Key, Int64Key, Key, NoKey, StringKey, key_of
-from orbit_net._cluster.model.lease import AddressableLease, NodeLease
-from orbit_net._cluster.model.message import (
+from orbit_net._transports.common.model.info import NodeCapabilities, NodeInfo, NodeStatus
+from orbit_net._transports.common.model.key import Int32Key, Int64Key, Key, NoKey, StringKey, key_of
+from orbit_net._transports.common.model.lease import AddressableLease, NodeLease
+from orbit_net._transports.common.model.message import (
     Content,
     Failure,
     InfoRequest,
@@ -37,8 +38,7 @@ from orbit_net._cluster.model.message import (
     Target,
     Unicast,
 )
-from orbit_net._cluster.model.node import NodeId
-from orbit_net._cluster.model.reference import AddressableReference, NamespacedAddressableReference
+from orbit_net._transports.common.model.reference import AddressableReference, NamespacedAddressableReference
 
 __all__ = [
     "AddressableLease",

@@ -15,7 +15,7 @@ export the same objects, except for :func:`convert_message_to_proto`, :class:`Vo
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
-from orbit_net._cluster.raft.sending.orbit_rs_requests import AppendEntriesRequest, VoteRequest
+from orbit_net._transports.raft.sending.orbit_rs_requests import AppendEntriesRequest, VoteRequest
 from orbit_net.client import ConnectionPool, PoolStats, TransportConfig
 from orbit_net.directory import NodeResolver
 from orbit_net.errors import ClusterError, ConfigurationError, InternalError, NetworkError, OrbitError, OrbitTimeout
@@ -66,26 +66,26 @@ from orbit_net.transactions import (
 # Only the parts that do the work are loaded on first use, and from the modules that define them. Values and stubs are
 # not: pydantic looks their types up in the namespace.
 if TYPE_CHECKING:
-    from orbit_net._cluster.actors.routing.connection_service import OrbitConnectionService, current_message
-    from orbit_net._cluster.node.health_service import OrbitHealthService
-    from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport
-    from orbit_net._cluster.raft.service import start_raft_server
-    from orbit_net._cluster.raft.transport import RaftTransport
-    from orbit_net._cluster.transactions.convert import convert_message_to_proto
-    from orbit_net._cluster.transactions.sending.grpc_transport import GrpcTransactionMessageSender
+    from orbit_net._transports.health import OrbitHealthService
+    from orbit_net._transports.raft.consensus import RaftConsensus
+    from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
+    from orbit_net._transports.raft.service import start_raft_server
+    from orbit_net._transports.raft.transport import RaftTransport
+    from orbit_net._transports.streams.connection_service import OrbitConnectionService, current_message
+    from orbit_net._transports.transactions.convert import convert_message_to_proto
+    from orbit_net._transports.transactions.sending.grpc_transport import GrpcTransactionMessageSender
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.actors.routing.connection_service": ["OrbitConnectionService", "current_message"],
-            "orbit_net._cluster.node.health_service": ["OrbitHealthService"],
-            "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
-            "orbit_net._cluster.raft.sending.grpc_transport": ["GrpcRaftTransport"],
-            "orbit_net._cluster.raft.service": ["start_raft_server"],
-            "orbit_net._cluster.raft.transport": ["RaftTransport"],
-            "orbit_net._cluster.transactions.convert": ["convert_message_to_proto"],
-            "orbit_net._cluster.transactions.sending.grpc_transport": ["GrpcTransactionMessageSender"],
+            "orbit_net._transports.streams.connection_service": ["OrbitConnectionService", "current_message"],
+            "orbit_net._transports.health": ["OrbitHealthService"],
+            "orbit_net._transports.raft.consensus": ["RaftConsensus"],
+            "orbit_net._transports.raft.sending.grpc_transport": ["GrpcRaftTransport"],
+            "orbit_net._transports.raft.service": ["start_raft_server"],
+            "orbit_net._transports.raft.transport": ["RaftTransport"],
+            "orbit_net._transports.transactions.convert": ["convert_message_to_proto"],
+            "orbit_net._transports.transactions.sending.grpc_transport": ["GrpcTransactionMessageSender"],
         },
     )
 

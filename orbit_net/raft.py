@@ -7,8 +7,8 @@
 from typing import TYPE_CHECKING
 
 from orbit_net._base.lazy import lazy_exports
-from orbit_net._cluster.feature_settings import CoreConfig, RaftConfig
-from orbit_net._cluster.raft.commands import (
+from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
+from orbit_net._transports.raft.commands import (
     CoordinatorAssignment,
     ElectLeader,
     HeartBeat,
@@ -19,8 +19,8 @@ from orbit_net._cluster.raft.commands import (
     decode_command,
     encode_command,
 )
-from orbit_net._cluster.raft.core.membership import Membership
-from orbit_net._cluster.raft.core.messages import (
+from orbit_net._transports.raft.core.membership import Membership
+from orbit_net._transports.raft.core.messages import (
     AppendEntriesRequest,
     AppendEntriesResponse,
     CoreStatus,
@@ -38,30 +38,30 @@ from orbit_net._cluster.raft.core.messages import (
 )
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.raft.applying.waiters import Applied
-    from orbit_net._cluster.raft.consensus import RaftConsensus
-    from orbit_net._cluster.raft.key_value.copy_on_write import CopyOnWriteDict
-    from orbit_net._cluster.raft.key_value.store import KeyValueStore, ReplicatedKeyValue
-    from orbit_net._cluster.raft.sending.grpc_transport import GrpcRaftTransport
-    from orbit_net._cluster.raft.service import RaftService, start_raft_server
-    from orbit_net._cluster.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
-    from orbit_net._cluster.raft.storage.disk import DurableStorage
-    from orbit_net._cluster.raft.storage.memory import MemoryStorage, Recovered, Storage
-    from orbit_net._cluster.raft.transport import RaftTransport, Receiver
+    from orbit_net._transports.raft.applying.waiters import Applied
+    from orbit_net._transports.raft.consensus import RaftConsensus
+    from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict
+    from orbit_net._transports.raft.key_value.store import KeyValueStore, ReplicatedKeyValue
+    from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
+    from orbit_net._transports.raft.service import RaftService, start_raft_server
+    from orbit_net._transports.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
+    from orbit_net._transports.raft.storage.disk import DurableStorage
+    from orbit_net._transports.raft.storage.memory import MemoryStorage, Recovered, Storage
+    from orbit_net._transports.raft.transport import RaftTransport, Receiver
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._cluster.raft.consensus": ["RaftConsensus"],
-            "orbit_net._cluster.raft.key_value.copy_on_write": ["CopyOnWriteDict"],
-            "orbit_net._cluster.raft.sending.grpc_transport": ["GrpcRaftTransport"],
-            "orbit_net._cluster.raft.key_value.store": ["KeyValueStore", "ReplicatedKeyValue"],
-            "orbit_net._cluster.raft.service": ["RaftService", "start_raft_server"],
-            "orbit_net._cluster.raft.state_machine": ["IncrementalStateMachine", "RaftEventHandler", "StateMachine"],
-            "orbit_net._cluster.raft.storage.disk": ["DurableStorage"],
-            "orbit_net._cluster.raft.storage.memory": ["MemoryStorage", "Recovered", "Storage"],
-            "orbit_net._cluster.raft.transport": ["RaftTransport", "Receiver"],
-            "orbit_net._cluster.raft.applying.waiters": ["Applied"],
+            "orbit_net._transports.raft.consensus": ["RaftConsensus"],
+            "orbit_net._transports.raft.key_value.copy_on_write": ["CopyOnWriteDict"],
+            "orbit_net._transports.raft.sending.grpc_transport": ["GrpcRaftTransport"],
+            "orbit_net._transports.raft.key_value.store": ["KeyValueStore", "ReplicatedKeyValue"],
+            "orbit_net._transports.raft.service": ["RaftService", "start_raft_server"],
+            "orbit_net._transports.raft.state_machine": ["IncrementalStateMachine", "RaftEventHandler", "StateMachine"],
+            "orbit_net._transports.raft.storage.disk": ["DurableStorage"],
+            "orbit_net._transports.raft.storage.memory": ["MemoryStorage", "Recovered", "Storage"],
+            "orbit_net._transports.raft.transport": ["RaftTransport", "Receiver"],
+            "orbit_net._transports.raft.applying.waiters": ["Applied"],
         },
     )
 

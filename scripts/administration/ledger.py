@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import anyio
 
-from orbit_net._cluster.directory.placement import choose
 from orbit_net._tools.cli.failure import CommandError
+from orbit_net._transports.common.directory.placement import choose
 from orbit_net.errors import OrbitError
 from orbit_net.model import NodeId
 

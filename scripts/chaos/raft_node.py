@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from clusters.raft.node import run
 
-from orbit_net._cluster.wal import LocalFiles, OpenFile
+from orbit_net._transports.common.wal import LocalFiles, OpenFile
 from orbit_net.raft import CoreConfig, DurableStorage, KeyValueStore, RaftConfig
 
 SLOW_DISK, MANY_KEYS, LEASE_READS, REPLACE_DAMAGED = "slow-disk", "many-keys", "lease-reads", "replace-damaged"

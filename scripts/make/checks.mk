@@ -17,20 +17,21 @@ isolated = LOGNAME=$$(id -un)-isolated sh scripts/loopback_only.sh $(1); status=
 # The tests that depend on the interpreter.
 UNIT := -m 'not once and not stress' --ignore-glob='tests/releases/test_*_upgrade.py' \
 	$(addprefix --ignore=tests/,compiler grpclib_api docs interop telemetry tools system/chaos system/conformance) \
-	$(addprefix --ignore=tests/cluster/,auth directory keyspace node)
+	$(addprefix --ignore=tests/,transports/auth actors/directory actors/keyspace actors/node)
 # The tests that PyPy's garbage collector, JIT, sockets or TLS can affect.
-UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/cluster/,actors model raft) \
+UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/transports/,streams model raft) \
+	$(addprefix tests/actors/,durable hosting routing) $(wildcard tests/actors/test_*.py) \
 	$(addprefix tests/rpc/,client codec http2 server transport sync/test_interruptions.py)
 THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rpc/server/test_serve_threads.py \
 	rpc/server/test_blocking_handlers.py rpc/sync/test_calls.py rpc/sync/test_loop_threads.py)
-MUTANTS := tests/system/simulation tests/cluster/wal/test_mutations.py
+MUTANTS := tests/system/simulation tests/transports/wal/test_mutations.py
 COSTS := tests/system/chaos tests/rpc/codec
-KILLS := tests/cluster/raft tests/cluster/transactions
+KILLS := tests/transports/raft tests/transports/transactions
 # Collecting only the files with a mark spares each worker the import of the whole suite.
 marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(KILLS)),$(call marked,stress))
 # The tests of threads, signals and cancellation, which a new Python or anyio breaks first.
-CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio cluster/state/test_closing.py) \
+CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio actors/state/test_closing.py) \
 	$(addprefix tests/rpc/server/test_,cancellation.py cancelled_work.py default_signals.py fork.py signals.py stop_signals.py) \
 	$(addprefix tests/rpc/sync/test_,exit.py fork_without_hooks.py interruptions.py) \
 	$(addprefix tests/rpc/client/test_,call_credentials.py cancellation.py)
@@ -41,7 +42,7 @@ ON_UVLOOP := $(addprefix tests/rpc/,habits/test_receiving.py habits/test_resets.
 ADAPTER := tests/interop/test_adapter.py
 WEB_CHANNEL := $(addprefix tests/web_clients/,test_servers.py test_pyodide.py)
 WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rpc/sync/test_exit.py \
-	tests/cluster/wal/test_files.py \
+	tests/transports/wal/test_files.py \
 	$(addprefix tests/rpc/transport/,sockets/test_socket_stream.py sockets/test_loss.py security/test_tls.py) \
 	-k 'not (600 and trio or every_module)'
 
@@ -84,19 +85,19 @@ slow: .venv/installed .venv-full/group-integrations node-tools tonic-peer ## run
 
 release-tier: .venv-full/group-integrations .tools/datadog/installed .tools/betterproto1/installed node-tools go-programs ## run the release tier, without interop, stress and timed tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=release --ignore=tests/interop \
-		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop=tests/cluster/)
+		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop='^tests/(actors|node|transports)/')
 
 kills: .venv-full/installed ## run the stress tests of Raft and transactions: killed processes and reference cycles
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(KILLS) $(call pick,-k 'not trio')
 
 # The newest PostgreSQL of conda-forge. Its server does not run as root, so it is installed where any user can read it.
 postgres: .venv-full/group-integrations ## run the table of PostgreSQL's conditions on the installed and on the newest version
-	$(BIN)/pytest $(PARALLEL) -m 'not timed' tests/cluster/postgres $(call pick,-k 'not trio')
+	$(BIN)/pytest $(PARALLEL) -m 'not timed' tests/transports/postgres $(call pick,-k 'not trio')
 	command -v micromamba > /dev/null || { $(call without,micromamba); exit; }; \
 	newest=$$(mktemp -d) && trap 'rm -rf "$$newest"' EXIT && chmod 755 "$$newest" && \
 	micromamba create -y -q -p "$$newest/env" -c conda-forge postgresql && "$$newest/env/bin/postgres" --version && \
-	POSTGRES_BIN="$$newest/env/bin" $(BIN)/pytest $(PARALLEL) -m 'not timed' tests/cluster/postgres \
-		tests/cluster/transactions/replicas/test_operating.py $(call pick,-k 'not trio')
+	POSTGRES_BIN="$$newest/env/bin" $(BIN)/pytest $(PARALLEL) -m 'not timed' tests/transports/postgres \
+		tests/transports/transactions/replicas/test_operating.py $(call pick,-k 'not trio')
 
 floods: .venv-full/installed ## run the stress tests with thousands of calls and connections
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(FLOODS) $(call pick,-k 'not trio')

@@ -125,7 +125,7 @@ INTERFACES = {
 }
 
 
-# A state machine is rejected by the first proposal: see tests/cluster/raft/test_misuse.py.
+# A state machine is rejected by the first proposal: see tests/transports/raft/test_misuse.py.
 @pytest.mark.parametrize("name", [name for name in INTERFACES if name != "state_machine"])
 def test_object_that_cannot_work_is_rejected_when_it_is_passed(name):
     kind, give, needed, _ = INTERFACES[name]

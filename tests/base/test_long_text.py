@@ -6,10 +6,10 @@ import tracemalloc
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net._actors.node import state_service
 from orbit_net._base.log import filter as log_filter
 from orbit_net._base.log.escape import LONGEST_RECORD
 from orbit_net._base.validation import shown
-from orbit_net._cluster.node import state_service
 from orbit_net._rpc.codec.json.values import unexpected
 from orbit_net._rpc.server import response
 from orbit_net.client import Channel

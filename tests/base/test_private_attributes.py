@@ -209,7 +209,7 @@ def test_enums_expose_the_value_and_missing_hooks():
 
 @relies_on("_unknown_fields")
 def test_betterproto2_unknown_fields_can_be_read_and_replaced():
-    """_rpc/codec and _cluster/keyspace/watch_stream.py: read and write a message's unknown fields."""
+    """_rpc/codec and _actors/keyspace/watch_stream.py: read and write a message's unknown fields."""
     message = ErrorInfo.parse(b"\x78\x01")
     assert message._unknown_fields == b"\x78\x01"
     message._unknown_fields = b"\x78\x02"
@@ -249,7 +249,7 @@ def test_parser_passes_the_self_check_of_merging(library, monkeypatch):
 @relies_on("_sock", "CoreConnection")
 @pytest.mark.once
 def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
-    """_cluster/postgres/connection.py closes that file."""
+    """_transports/common/postgres/connection.py closes that file."""
     from inspect import getsource
 
     from pg8000.core import CoreConnection
@@ -262,7 +262,7 @@ def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():
 @pytest.mark.slow
 @pytest.mark.posix("needs PostgreSQL")
 def test_pg8000_keeps_the_process_id_and_the_transaction_status_that_the_server_has_sent():
-    """_cluster/postgres/drivers.py: detects a pooler, and a transaction that apply() has ended."""
+    """_transports/common/postgres/drivers.py: detects a pooler, and a transaction that apply() has ended."""
     from pg8000.dbapi import connect
 
     with postgres() as server:

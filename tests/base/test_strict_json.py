@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_net._base.strict_json import DEPTH, read_json, write_json
-from orbit_net._cluster.raft.commands import UserCommand, decode_command, encode_command
-from orbit_net._cluster.raft.storage.encoding import decode_membership
+from orbit_net._transports.raft.commands import UserCommand, decode_command, encode_command
+from orbit_net._transports.raft.storage.encoding import decode_membership
 from orbit_net.client import ServiceConfig
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import AddressableReference, StringKey

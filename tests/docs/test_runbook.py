@@ -15,7 +15,7 @@ from administration.cluster import Cluster, CommandFailed
 from administration.ledger import Ledger, accounts_on
 from administration.random_run import resolve_in_doubt
 
-from orbit_net._cluster.transactions.convert import TransactionMessageConverter
+from orbit_net._transports.transactions.convert import TransactionMessageConverter
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionMessageRequest
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub

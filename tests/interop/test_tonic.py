@@ -9,8 +9,8 @@ import anyio
 import pytest
 from grpclib.const import Status
 
-from orbit_net._cluster.auth.node_token import NodeToken
 from orbit_net._rpc.http2 import ServerKeepaliveSettings
+from orbit_net._transports.common.auth.node_token import NodeToken
 from orbit_net.actors import ActorNode, LinkSettings, OrbitConnectionService
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings
 from orbit_net.directory import StaticNodeResolver

@@ -12,8 +12,8 @@ from zoneinfo import ZoneInfo
 import anyio
 import pytest
 
-from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._cluster.state.store import Write
+from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor
 from support.wallets import Wallet
 

@@ -12,8 +12,8 @@ from functools import cache
 
 import pytest
 
-from orbit_net._cluster.actors.durable.harness import ActorCluster
-from orbit_net._cluster.actors.durable.schema.guard import approve
+from orbit_net._actors.durable.harness import ActorCluster
+from orbit_net._actors.durable.schema.guard import approve
 from support.release_deployments import AMOUNT, CONVERTED, WIDENED
 from support.release_history import Application, actor_class, new_history, records_of, store_of, values_of
 from support.releases import COMMITS, check_out, run_on

@@ -9,7 +9,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions.storage.hosts import Host, read_hosts, write_hosts
+from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.transactions import TransactionId, TransactionNode, TransactionOperation, move_states

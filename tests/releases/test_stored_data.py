@@ -12,13 +12,13 @@ from dataclasses import astuple
 import anyio
 import pytest
 
-from orbit_net._cluster.homes.store import RecordStore
-from orbit_net._cluster.keyspace.backup import with_checksum
-from orbit_net._cluster.node.backup.file import BackupWriter, _parts, read_any_backup
-from orbit_net._cluster.node.backup.recovery import restore
-from orbit_net._cluster.raft.sending.grpc_transport import address_tables
-from orbit_net._cluster.transactions.core.records import Decided, Failed, Voted
-from orbit_net._cluster.wal import RecordLog
+from orbit_net._actors.homes.store import RecordStore
+from orbit_net._actors.keyspace.backup import with_checksum
+from orbit_net._actors.node.backup.file import BackupWriter, _parts, read_any_backup
+from orbit_net._actors.node.backup.recovery import restore
+from orbit_net._transports.common.wal import RecordLog
+from orbit_net._transports.raft.sending.grpc_transport import address_tables
+from orbit_net._transports.transactions.core.records import Decided, Failed, Voted
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, StorageError

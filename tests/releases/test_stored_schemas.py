@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._cluster.state.store import Write
+from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import EUROS, balance, check, purse

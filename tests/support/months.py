@@ -21,9 +21,9 @@ import pytest
 
 from orbit_net import raft
 from orbit_net._base.lru import BoundedDict
-from orbit_net._cluster.raft.sending.peer import RaftPeer
 from orbit_net._rpc.client.pool.endpoint import Endpoint, Member
 from orbit_net._rpc.http2.peer_timeouts import PeerTimeouts
+from orbit_net._transports.raft.sending.peer import RaftPeer
 from orbit_net.actors import OrbitConnectionService
 from orbit_net.client import ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
@@ -300,10 +300,10 @@ def scale_down(patch):
     """Lower the limits and stretch the polls that have no setting, and make the run repeatable."""
     bounded = BoundedDict.__init__
     patch.setattr(BoundedDict, "__init__", lambda cache, max_size: bounded(cache, min(max_size, HISTORY)))
-    patch.setattr("orbit_net._cluster.transactions.core.coordinator.RETAINED", HISTORY)
-    patch.setattr("orbit_net._cluster.transactions.core.commits.RETAINED", HISTORY)
-    patch.setattr("orbit_net._cluster.raft.key_value.copy_on_write._PARTS", HISTORY)
-    patch.setattr("orbit_net._cluster.transactions.sending.batch_client._CHECK_INTERVAL", 30.0)
+    patch.setattr("orbit_net._transports.transactions.core.coordinator.RETAINED", HISTORY)
+    patch.setattr("orbit_net._transports.transactions.core.commits.RETAINED", HISTORY)
+    patch.setattr("orbit_net._transports.raft.key_value.copy_on_write._PARTS", HISTORY)
+    patch.setattr("orbit_net._transports.transactions.sending.batch_client._CHECK_INTERVAL", 30.0)
     patch.setattr("orbit_net._rpc.client.pool.endpoint.MAX_UNUSED", 60.0)
     patch.setattr(PeerTimeouts, "due", lambda timeouts, now: now + HOUR / 2)
     patch.setattr(anyio.to_thread, "run_sync", run_here)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import anyio
 
-from orbit_net._cluster.transactions.postgres.database import DatabaseActor
+from orbit_net._transports.transactions.postgres.database import DatabaseActor
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo

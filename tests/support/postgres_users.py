@@ -8,7 +8,7 @@ from itertools import count
 
 import anyio
 
-from orbit_net._cluster.state.store import Write
+from orbit_net._actors.state.store import Write
 from orbit_net.errors import OrbitError, TransactionAborted
 from orbit_net.transactions import StateKind, TransactionConfig
 from support.by_hand import actor, run_transaction

@@ -8,7 +8,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from orbit_net import orbit_rs
-from orbit_net._cluster.raft.consensus import node_of
+from orbit_net._transports.raft.consensus import node_of
 from orbit_net.errors import NetworkError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import (

@@ -2,8 +2,8 @@
 
 from random import Random
 
-from orbit_net._cluster.raft.core.log import RaftLog
-from orbit_net._cluster.raft.core.raft import RaftCore
+from orbit_net._transports.raft.core.log import RaftLog
+from orbit_net._transports.raft.core.raft import RaftCore
 from orbit_net.raft import CoreConfig, HardState, InstallSnapshot, Membership, Role, Snapshot
 
 CONFIG = CoreConfig(election_ticks=10, election_spread=10, heartbeat_ticks=3)

@@ -10,8 +10,7 @@ import sys
 
 import anyio
 
-from orbit_net._cluster.actors.durable.harness import ActorCluster
-from support.release_history import FACTOR, actor_class, new_history, records_of, store_of, values_of
+from support.release_history import FACTOR, ActorCluster, actor_class, new_history, records_of, store_of, values_of
 
 AMOUNT = 7
 """The amount of the actor ``idle``."""

@@ -12,16 +12,21 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import make_dataclass
 from decimal import Decimal
+from importlib import import_module
+from importlib.util import find_spec
 from random import Random
 
 import anyio
 
 import orbit_net
-from orbit_net._cluster.actors.durable.harness import ActorCluster
-from orbit_net._cluster.state.memory import MemoryStore
-from orbit_net._cluster.state.store import Record
 from orbit_net.actors import Actor
 from orbit_net.errors import ConfigurationError, InvocationFailed
+
+# The private packages have these names today, and up to 0.12.0.
+_ACTORS, _STORES = ("_actors", "_actors") if find_spec("orbit_net._actors") else ("_cluster.actors", "_cluster")
+ActorCluster = import_module(f"orbit_net.{_ACTORS}.durable.harness").ActorCluster
+MemoryStore = import_module(f"orbit_net.{_STORES}.state.memory").MemoryStore
+Record = import_module(f"orbit_net.{_STORES}.state.store").Record
 
 TYPES = {"int": int, "float": float, "Decimal": Decimal, "str": str}
 DEPLOYMENTS = 4

@@ -15,7 +15,7 @@ from support.timeouts import HANG
 
 ASKING = ParticipantConfig(ask_initial=0.1, ask_max=0.2)
 TRANSFER = {CHECKING: -1, SAVINGS: 1}
-_REPLICAS = "orbit_net._cluster.transactions.replicas"
+_REPLICAS = "orbit_net._transports.transactions.replicas"
 _schemas = count()
 
 
@@ -44,7 +44,7 @@ def emptied(server):
 
 def sweep_often(monkeypatch):
     """Shorten the timers. A slot is then fenced only when a test has set back the time of its last round."""
-    from orbit_net._cluster.transactions.replicas import rounds, schema
+    from orbit_net._transports.transactions.replicas import rounds, schema
 
     monkeypatch.setattr(f"{_REPLICAS}.coordinator._SWEEP_INTERVAL", 0.03)
     monkeypatch.setattr(f"{_REPLICAS}.coordinator._RECONNECT", 0.02)
@@ -54,7 +54,7 @@ def sweep_often(monkeypatch):
 
 def retain(monkeypatch, number):
     """Have each slot keep only so many finished commits."""
-    from orbit_net._cluster.transactions.replicas import schema
+    from orbit_net._transports.transactions.replicas import schema
 
     monkeypatch.setattr(schema, "PRUNE", replaced(schema.PRUNE, "OFFSET 1000", f"OFFSET {number}"))
 

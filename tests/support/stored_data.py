@@ -4,7 +4,7 @@ import tarfile
 from contextlib import closing
 from pathlib import Path
 
-from orbit_net._cluster.wal import LocalFiles
+from orbit_net._transports.common.wal import LocalFiles
 from orbit_net.raft import DurableStorage
 from orbit_net.transactions import DiskLog, DiskVoteLog
 

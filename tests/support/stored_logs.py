@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from random import Random
 
-from orbit_net._cluster.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
+from orbit_net._transports.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NodeId, NoKey, StringKey
 from orbit_net.raft import DurableStorage, Entry, HardState, Membership, Snapshot
 from orbit_net.transactions import DiskLog, DiskVoteLog, TransactionId

@@ -10,14 +10,14 @@ Each private name also needs a probe in ``tests/base/test_private_attributes.py`
 
 FRAMES = {
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
-    "_cluster/actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
+    "_actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
     "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
 }
 
 PATCHES = {
-    "_cluster/actors/durable/encoding/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
-    "_cluster/actors/durable/encoding/copies.py": "wraps how a class with unknown fields is built and copied",
+    "_actors/durable/encoding/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
+    "_actors/durable/encoding/copies.py": "wraps how a class with unknown fields is built and copied",
     "_rpc/client/betterproto_compat.py": "wraps the streaming methods of betterproto's ServiceStub",
     "_tools/cli/encoding.py": "replaces a missing sys.stdout or sys.stderr, in the command line only",
     "grpcio/_install.py": "registers the adapter as the module grpc, on request",
@@ -26,17 +26,17 @@ PATCHES = {
 """Changes to a class or a module that belongs to another library or to the program."""
 
 INSTANCE_PATCHES = {
-    "_cluster/transactions/postgres/guard.py": "replaces cursor, transaction and close on its own connections",
+    "_transports/transactions/postgres/guard.py": "replaces cursor, transaction and close on its own connections",
 }
-"""Changes to a single object of another library. The probe is ``cluster/transactions/postgres/test_apply.py``."""
+"""Changes to a single object of another library. The probe is ``transports/transactions/postgres/test_apply.py``."""
 
 SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {
-    "_cluster/actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
-    "_cluster/actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
-    "_cluster/actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
+    "_actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
+    "_actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
+    "_actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "recognises the frame of dataclasses.replace",
     "_rpc/codec/merging/google.py": "finds whether protobuf's parser takes a depth",
     "_rpc/codec/parsers.py": "recognises a dataclass's generated __init__ by its file name",
@@ -47,13 +47,13 @@ CODE_OBJECTS = {
 """Reads of a function's bytecode object: its names, constants, flags or file."""
 
 EXCEPTION_TEXTS = {
-    "_cluster/actors/durable/schema/upgrade_steps.py": "compares the errors of two calls of upgrade_state",
-    "_cluster/directory/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
-    "_cluster/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
-    "_cluster/node/configuration/sources.py": "takes the line number from tomllib's error",
-    "_cluster/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
-    "_cluster/postgres/sockets.py": "recognises PyPy's plain RuntimeError for a failed TLS write",
-    "_cluster/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
+    "_actors/durable/schema/upgrade_steps.py": "compares the errors of two calls of upgrade_state",
+    "_actors/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
+    "_actors/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
+    "_actors/node/configuration/sources.py": "takes the line number from tomllib's error",
+    "_transports/common/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
+    "_transports/common/postgres/sockets.py": "recognises PyPy's plain RuntimeError for a failed TLS write",
+    "_actors/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
@@ -62,10 +62,10 @@ EXCEPTION_TEXTS = {
 """Decisions that depend on the wording of another library's or server's error. Each needs a test of that wording."""
 
 OWN_TEXTS = {
-    "_cluster/model/convert.py",
-    "_cluster/raft/peer_auth.py",
-    "_cluster/raft/storage/format1.py",
-    "_cluster/transactions/coordinating/dispatcher.py",
+    "_transports/common/model/convert.py",
+    "_transports/raft/peer_auth.py",
+    "_transports/raft/storage/format1.py",
+    "_transports/transactions/coordinating/dispatcher.py",
     "_rpc/client/lifecycle.py",
     "_rpc/http2/keepalive.py",
     "_rpc/http2/limits.py",
@@ -82,15 +82,15 @@ OBSERVED = {
 """Decisions that depend on when another library calls our code. The probe is ``test_cancelled_work.py``."""
 
 PLACEHOLDERS = {
-    "_cluster/actors/durable/schema/step_probe.py": "calls upgrade_state with placeholders for stored values",
+    "_actors/durable/schema/step_probe.py": "calls upgrade_state with placeholders for stored values",
 }
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
     "_base/public.py",
-    "_cluster/actors/actor_type.py",
-    "_cluster/actors/durable/definition.py",
-    "_cluster/model/frozen.py",
+    "_actors/actor_type.py",
+    "_actors/durable/definition.py",
+    "_transports/common/model/frozen.py",
     "_rpc/codec/generators/compilation.py",
     "_rpc/codec/classes/deferred.py",
     "_rpc/codec/fields.py",
@@ -103,7 +103,7 @@ OPTIONAL = {
     "_base/aio/backend.py": {"_callbacks", "_get_running_loop"},
     "_base/aio/overlapped.py": {"_proactor", "_register", "_register_with_iocp"},
     "_base/aio/threads.py": {"_reset_threadpool_after_fork"},
-    "_cluster/postgres/drivers.py": {"_backend_key_data", "_in_transaction"},
+    "_transports/common/postgres/drivers.py": {"_backend_key_data", "_in_transaction"},
     "_rpc/client/betterproto_compat.py": {"_stream_stream", "_stream_unary", "_unary_stream"},
     "_rpc/codec/merging/betterproto.py": {"_betterproto"},
     "_rpc/codec/merging/buf.py": {"_from_binary", "_merge_from_binary"},
@@ -144,8 +144,8 @@ REQUIRED = {
     "telemetry/multiprocess.py": {"_at_fork_reinit", "_multiprocess"},
     "testing/clock.py": {"_clock_resolution", "_runner", "_selector"},
     # The packages in BOUNDED.
-    "_cluster/keyspace/watch_stream.py": {"_unknown_fields"},
-    "_cluster/postgres/connection.py": {"CoreConnection", "_sock"},
+    "_actors/keyspace/watch_stream.py": {"_unknown_fields"},
+    "_transports/common/postgres/connection.py": {"CoreConnection", "_sock"},
     "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},
     "_rpc/codec/runtime.py": {"_unknown_fields"},
     "_rpc/http2/hpack.py": {"dynamic_entries", "table_size_changes"},

@@ -17,7 +17,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net import client, grpcio, raft, transactions
 from orbit_net import orbit_rs as orbit
-from orbit_net._cluster.actors.links.link import Link
+from orbit_net._transports.streams.link import Link
 from orbit_net.actors import ActorNode, ActorRef
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import NetworkError, OrbitError, OrbitTimeout, RpcError

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.once
 FEW = [
     *("betterproto2", "csv", "dateutil", "email", "importlib.metadata", "json", "zipfile"),
     *("grpclib.client", "grpclib.server", "orbit_net.grpclib", "orbit_net.proto", "orbit_net.telemetry"),
-    *("orbit_net._cluster", "orbit_net._tools"),
+    *("orbit_net._actors", "orbit_net._node", "orbit_net._transports", "orbit_net._tools"),
     *("orbit_net._base.observe.calls", "orbit_net._base.observe.connections", "orbit_net._base.observe.observation"),
     *(
         "orbit_net._rpc.codec.generators.compilation",
@@ -44,11 +44,11 @@ FEW = [
 
 # What a node uses, but not a client of the transports.
 NODE_PARTS = [
-    "orbit_net._cluster.actors",
-    "orbit_net._cluster.directory.etcd",
-    "orbit_net._cluster.raft.consensus",
-    "orbit_net._cluster.transactions.coordinating.coordinator",
-    "orbit_net._cluster.wal",
+    "orbit_net._actors",
+    "orbit_net._transports.streams",
+    "orbit_net._transports.raft.consensus",
+    "orbit_net._transports.transactions.coordinating.coordinator",
+    "orbit_net._transports.common.wal",
 ]
 
 CALL = """
@@ -126,7 +126,7 @@ def test_importing_a_node_loads_no_optional_dependency():
     [
         (
             "ConnectionPool, HealthServiceStub",
-            [f"orbit_net._cluster.{name}.grpc_transport" for name in ("raft", "transactions")],
+            [f"orbit_net._transports.{name}.grpc_transport" for name in ("raft", "transactions")],
         ),
         ("ConnectionServiceStub, GrpcRaftTransport, GrpcTransactionMessageSender, NodeResolver, VoteRequest", []),
     ],

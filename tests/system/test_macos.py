@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_net._cluster.wal import LocalFiles
 from orbit_net._rpc.transport.sockets.socket import prepare_socket
+from orbit_net._transports.common.wal import LocalFiles
 
 
 @pytest.mark.posix("fcntl")

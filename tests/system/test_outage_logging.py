@@ -8,9 +8,9 @@ import anyio
 import pytest
 
 from orbit_net._base.log.rate_limit import OUTAGE
-from orbit_net._cluster.raft.core.messages import AppendEntriesRequest, Role
-from orbit_net._cluster.raft.events.notifications import LeaderChangeLog
-from orbit_net._cluster.raft.sending.peer import RaftPeer
+from orbit_net._transports.raft.core.messages import AppendEntriesRequest, Role
+from orbit_net._transports.raft.events.notifications import LeaderChangeLog
+from orbit_net._transports.raft.sending.peer import RaftPeer
 from orbit_net.actors import LinkSettings
 from orbit_net.client import BackoffPolicy, Channel, ChannelSettings, ConnectionPool
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings

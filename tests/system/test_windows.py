@@ -17,13 +17,13 @@ import anyio.lowlevel
 import pytest
 from anyio.from_thread import start_blocking_portal
 
+from orbit_net._actors.node.configuration.kinds import FilePath
 from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
-from orbit_net._cluster.node.configuration.kinds import FilePath
-from orbit_net._cluster.wal import LocalFiles
-from orbit_net._cluster.wal.files import full_sync
-from orbit_net._cluster.wal.record_log import RecordLog
 from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net._tools.cli.schema.requests import open_input
+from orbit_net._transports.common.wal import LocalFiles
+from orbit_net._transports.common.wal.files import full_sync
+from orbit_net._transports.common.wal.record_log import RecordLog
 from orbit_net.cli import main as command_line
 from orbit_net.client import Channel
 from orbit_net.compiler.errors import CompileError
@@ -326,7 +326,7 @@ def test_rename_succeeds_if_the_target_is_open_for_a_moment(tmp_path, monkeypatc
 
 def test_directory_sync_reaches_the_file_system(tmp_path, monkeypatch):
     synced = []
-    monkeypatch.setattr("orbit_net._cluster.wal.files.full_sync", lambda each: synced.append(full_sync(each)))
+    monkeypatch.setattr("orbit_net._transports.common.wal.files.full_sync", lambda each: synced.append(full_sync(each)))
     LocalFiles().sync_directory(tmp_path)
     assert len(synced) == 1
 

@@ -10,7 +10,7 @@ import pytest
 from opentelemetry import context, trace
 from opentelemetry.trace import StatusCode
 
-from orbit_net._cluster.transactions.core.records import Decided
+from orbit_net._transports.transactions.core.records import Decided
 from orbit_net.errors import ConfigurationError, InvocationFailed, NotLeader, TransactionAborted, TransactionInDoubt
 from orbit_net.raft import UserCommand
 from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog

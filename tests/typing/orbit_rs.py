@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import assert_type
 
-from orbit_net._cluster.raft.sending.grpc_transport import Done
+from orbit_net._transports.raft.sending.grpc_transport import Done
 from orbit_net.orbit_rs import (
     AddressableReference,
     AppendEntriesRequest,

@@ -21,7 +21,7 @@ from orbit_net.codec import Codec
 from orbit_net.errors import ConfigurationError, RpcError
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.silence import PeerKind
+    from orbit_net._transports.common.silence import PeerKind
     from orbit_net.net import Credentials
 
 
@@ -108,7 +108,7 @@ def open_channel(target: str, options: ConnectionOptions, *, peer: "PeerKind | N
         authority=options.authority,
     )
     if peer is not None:
-        from orbit_net._cluster.silence import noticing_silence  # noqa: PLC0415 - a health check must start quickly
+        from orbit_net._transports.common.silence import noticing_silence  # noqa: PLC0415 - a health check must start quickly
 
         settings = noticing_silence(settings, peer)
     if options.as_node is not None:

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from orbit_net._cluster.state.store import Write
+from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor
 from orbit_net.node import NodeConfig, OrbitNode
 

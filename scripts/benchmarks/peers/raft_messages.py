@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import anyio
 
-from orbit_net._cluster.raft.running.driver import Driver
+from orbit_net._transports.raft.running.driver import Driver
 from orbit_net.node import NodeConfig, OrbitNode
 
 from ..workloads import Figures, Workloads

@@ -7,7 +7,7 @@ import signal
 from collections.abc import Sequence
 from typing import Any
 
-from orbit_net._cluster.transactions.core.records import Applied, Decided, Voted
+from orbit_net._transports.transactions.core.records import Applied, Decided, Voted
 from orbit_net.transactions import DiskLog, DiskVoteLog
 
 MOMENTS = ("before the decision", "after the decision", "after the vote", "before the commit", "after the commit")

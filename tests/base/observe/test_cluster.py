@@ -7,7 +7,7 @@ from uuid import UUID
 import anyio
 import pytest
 
-from orbit_net._cluster.transactions.core.records import Decided
+from orbit_net._transports.transactions.core.records import Decided
 from orbit_net.errors import InvocationFailed, TransactionAborted, TransactionInDoubt, TransactionRefused
 from orbit_net.model import NodeId, NodeStatus
 from orbit_net.observe import (

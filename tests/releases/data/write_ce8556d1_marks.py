@@ -9,10 +9,10 @@ from pathlib import Path
 from unittest import mock
 
 import anyio
+from orbit_net._cluster.transactions.placement.custody import OfflineVoteLog
 
 import orbit_net
 from orbit_net import raft
-from orbit_net._cluster.transactions.placement.custody import OfflineVoteLog
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import StorageError
 from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, NoKey, StringKey

@@ -115,7 +115,7 @@ anyio.run(main)
 def test_forked_child_does_not_keep_a_data_directory_locked(tmp_path):
     program = """
 from pathlib import Path
-from orbit_net._cluster.wal.files import LocalFiles
+from orbit_net._transports.common.wal.files import LocalFiles
 
 path = Path(sys.argv[1])
 lock = LocalFiles().lock(path)

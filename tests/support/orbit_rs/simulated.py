@@ -6,8 +6,8 @@ from random import Random
 
 import anyio
 
-from orbit_net._cluster.raft.convert import append_response_from_proto, vote_response_from_proto
-from orbit_net._cluster.raft.core.log import RaftLog
+from orbit_net._transports.raft.convert import append_response_from_proto, vote_response_from_proto
+from orbit_net._transports.raft.core.log import RaftLog
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import AppendEntriesResponseProto, VoteResponseProto
 from orbit_net.raft import AppendEntriesRequest, AppendEntriesResponse, Ready, Role, Snapshot, VoteRequest, VoteResponse

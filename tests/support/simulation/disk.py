@@ -22,7 +22,7 @@ class Pace:
 
 
 class VirtualDisk:
-    """The :class:`~orbit_net._cluster.wal.files.Files` implementation of a simulated host.
+    """The :class:`~orbit_net._transports.common.wal.files.Files` implementation of a simulated host.
 
     An operation takes effect when it completes, so a crash preserves a prefix of a sequence. Latency is charged to the
     calling worker thread, or else blocks the event loop. Threads are serialized. ``errors`` is the probability that a

@@ -7,7 +7,7 @@ import anyio
 import pytest
 from anyio import to_thread
 
-from orbit_net._cluster.wal import LocalFiles
+from orbit_net._transports.common.wal import LocalFiles
 from support.simulation import Pace, World
 
 pytestmark = pytest.mark.once

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 from anyio.to_thread import run_sync
 
-from orbit_net._cluster.transactions.core.commits import first_number
-from orbit_net._cluster.transactions.core.records import Decided, Failed, Finished
-from orbit_net._cluster.transactions.replicas.rounds import Round, Sweep
-from orbit_net._cluster.transactions.transaction_id import family_of
+from orbit_net._transports.transactions.core.commits import first_number
+from orbit_net._transports.transactions.core.records import Decided, Failed, Finished
+from orbit_net._transports.transactions.replicas.rounds import Round, Sweep
+from orbit_net._transports.transactions.transaction_id import family_of
 from orbit_net.transactions import TransactionId
 from support.postgres_server import postgres
 from support.simulation.replicas.bugs import BUGS
@@ -69,7 +69,7 @@ async def test_model_of_the_log_responds_as_postgresql_does():
     with postgres() as server:
         from pg8000.native import Connection
 
-        from orbit_net._cluster.transactions.replicas.postgres_log import PostgresLog
+        from orbit_net._transports.transactions.replicas.postgres_log import PostgresLog
         from support.postgres_server import PASSWORD
 
         random, log, now = Random(1), PostgresLog(server.url("postgres"), SHOP), 0.0

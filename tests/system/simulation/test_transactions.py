@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from orbit_net._cluster.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net.errors import TransactionAborted
 from orbit_net.transactions import TransactionConfig
 from support.mutation import mutate

@@ -20,7 +20,7 @@ from typing import Annotated
 
 import typer
 
-from orbit_net._cluster.state.ids import actor_of
+from orbit_net._actors.state.ids import actor_of
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net.errors import ConfigurationError

@@ -60,9 +60,9 @@ from typing import Annotated, Any, Final
 import anyio
 import typer
 
+from orbit_net._actors.state.ids import id_of, reference_of
 from orbit_net._base.log.escape import printable
 from orbit_net._base.strict_json import read_json, unique_fields
-from orbit_net._cluster.state.ids import id_of, reference_of
 from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.actors.state_omissions import lost_fields, values_at_risk
 from orbit_net._tools.cli.connection import ConnectionOptions

@@ -9,13 +9,13 @@ import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionStateConverter
 from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.etcd.homes import ask_homes
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.parameters import Json, Target
+from orbit_net._transports.transactions.convert import TransactionIdConverter, TransactionStateConverter
 from orbit_net.errors import DecodeError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import (

@@ -10,7 +10,6 @@ import anyio
 import typer
 from rich.console import Console
 
-from orbit_net._cluster.silence import PeerKind
 from orbit_net._tools.cli.cluster import NodeList
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.connectivity import STARTUP, may_serve_soon
@@ -19,6 +18,7 @@ from orbit_net._tools.cli.cluster.picture import heading_line, table_lines
 from orbit_net._tools.cli.cluster.watch import ClusterWatch
 from orbit_net._tools.cli.connection import ConnectionOptions, open_channel
 from orbit_net._tools.cli.parameters import Json
+from orbit_net._transports.common.silence import PeerKind
 
 Targets = Annotated[
     list[str], typer.Argument(metavar="TARGET...", help="One or more nodes; the others are discovered.")

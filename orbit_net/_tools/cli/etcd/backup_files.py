@@ -9,13 +9,13 @@ from typing import Annotated, BinaryIO, Self
 
 import typer
 
+from orbit_net._actors.node.backup.actor_records import count_actors
+from orbit_net._actors.node.backup.file import Backup, read_any_backup
+from orbit_net._actors.node.configuration.sources import FILE_VARIABLE
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.node.backup.actor_records import count_actors
-from orbit_net._cluster.node.backup.file import Backup, read_any_backup
-from orbit_net._cluster.node.configuration.sources import FILE_VARIABLE
-from orbit_net._cluster.wal import LocalFiles
-from orbit_net._cluster.wal.files import full_sync
 from orbit_net._tools.cli.failure import CommandError
+from orbit_net._transports.common.wal import LocalFiles
+from orbit_net._transports.common.wal.files import full_sync
 
 ConfigFile = Annotated[
     Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of the node, in TOML.")

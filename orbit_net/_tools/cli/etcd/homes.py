@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from orbit_net._cluster.homes.core import names, shards_of
-from orbit_net._cluster.homes.encoding import encode_states, view_from_proto
+from orbit_net._actors.homes.core import names, shards_of
+from orbit_net._actors.homes.encoding import encode_states, view_from_proto
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import RpcError
@@ -20,8 +20,8 @@ from orbit_net.status import Status
 from orbit_net.transactions import Stored
 
 if TYPE_CHECKING:
-    from orbit_net._cluster.homes.core import View
-    from orbit_net._cluster.node.backup.file import Backup
+    from orbit_net._actors.homes.core import View
+    from orbit_net._actors.node.backup.file import Backup
     from orbit_net._tools.cli.connection import ConnectionOptions
     from orbit_net.client import Channel
 

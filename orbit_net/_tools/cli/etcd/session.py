@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import anyio
 import typer
 
-from orbit_net._cluster.silence import PeerKind
 from orbit_net._tools.cli.connection import connect, open_channel
 from orbit_net._tools.cli.failure import CommandError
+from orbit_net._transports.common.silence import PeerKind
 from orbit_net.proto.etcdserverpb import MemberListRequest, StatusRequest
 from orbit_net.proto.etcdserverpb.services import ClusterStub, MaintenanceStub
 

@@ -7,10 +7,10 @@ from typing import Annotated
 import anyio
 import typer
 
+from orbit_net._actors.node.backup.recovery import BUMP
+from orbit_net._actors.node.backup.recovery import restore as restore_folder
+from orbit_net._actors.node.store.backend import store_kind
 from orbit_net._base.log.escape import printable
-from orbit_net._cluster.node.backup.recovery import BUMP
-from orbit_net._cluster.node.backup.recovery import restore as restore_folder
-from orbit_net._cluster.node.store.backend import store_kind
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.actors.hosting.activation import Activation
-from orbit_net._cluster.actors.hosting.actor_server import ActorServer
-from orbit_net._cluster.actors.hosting.mailbox import Mailbox
-from orbit_net._cluster.actors.hosting.runner import PlainRunner
-from orbit_net._cluster.actors.links.link import InFlight, Link
-from orbit_net._cluster.actors.links.pending_invocation import PendingInvocation
-from orbit_net._cluster.actors.links.session import Session
-from orbit_net._cluster.actors.routing import invoker
-from orbit_net._cluster.actors.routing.handover import Handover
-from orbit_net._cluster.actors.routing.invocation_router import InvocationRouter
-from orbit_net._cluster.actors.routing.invoker import Invoker
-from orbit_net._cluster.directory.etcd import ownership
-from orbit_net._cluster.directory.etcd.membership import Membership
-from orbit_net._cluster.directory.etcd.ownership import Ownership
-from orbit_net._cluster.directory.etcd.resolver import EtcdNodeResolver
-from orbit_net._cluster.directory.etcd.session import DirectorySession
-from orbit_net._cluster.directory.incarnation import Incarnation
+from orbit_net._actors.etcd import ownership
+from orbit_net._actors.etcd.membership import Membership
+from orbit_net._actors.etcd.ownership import Ownership
+from orbit_net._actors.etcd.resolver import EtcdNodeResolver
+from orbit_net._actors.etcd.session import DirectorySession
+from orbit_net._actors.hosting.activation import Activation
+from orbit_net._actors.hosting.actor_server import ActorServer
+from orbit_net._actors.hosting.mailbox import Mailbox
+from orbit_net._actors.hosting.runner import PlainRunner
+from orbit_net._actors.routing import invoker
+from orbit_net._actors.routing.handover import Handover
+from orbit_net._actors.routing.invocation_router import InvocationRouter
+from orbit_net._actors.routing.invoker import Invoker
+from orbit_net._transports.common.directory.incarnation import Incarnation
+from orbit_net._transports.streams.link import InFlight, Link
+from orbit_net._transports.streams.pending_invocation import PendingInvocation
+from orbit_net._transports.streams.session import Session
 from support.mutation import Bug
 
 __all__ = ["BUGS", "LINEARIZABLE", "STATIC", "Bug"]

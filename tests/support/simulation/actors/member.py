@@ -7,7 +7,7 @@ from functools import partial
 
 import anyio
 
-from orbit_net._cluster.directory.placement import can_host
+from orbit_net._transports.common.directory.placement import can_host
 from orbit_net.actors import ActorNode
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver
 from orbit_net.errors import OrbitError

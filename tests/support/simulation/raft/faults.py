@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from orbit_net._cluster.raft.consensus import node_of
+from orbit_net._transports.raft.consensus import node_of
 from orbit_net.errors import OrbitError, ProposalDropped
 from orbit_net.raft import HeartBeat, Membership, encode_command
 from support.simulation.violation import InvariantViolation

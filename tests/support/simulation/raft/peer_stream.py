@@ -12,7 +12,7 @@ __all__ = ["PeerStream"]
 class PeerStream:
     """A stream from one node to another, until it is rejected. ``metadata`` is fixed when it opens.
 
-    It has the call attributes that :class:`orbit_net._cluster.raft.peer_auth.PeerAuthenticator` reads.
+    It has the call attributes that :class:`orbit_net._transports.raft.peer_auth.PeerAuthenticator` reads.
     """
 
     def __init__(self, metadata=None):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.transactions.replicas import rounds
-from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica
-from orbit_net._cluster.transactions.replicas.core import ReplicaCore
+from orbit_net._transports.transactions.replicas import rounds
+from orbit_net._transports.transactions.replicas.coordinator import CoordinatorReplica
+from orbit_net._transports.transactions.replicas.core import ReplicaCore
 from support.mutation import Bug
 from support.simulation.replicas.model import Tables
 

@@ -8,9 +8,9 @@ from random import Random
 
 import anyio
 
-from orbit_net._cluster.transactions.replicas.coordinator import CoordinatorReplica, SharedLogCoordinator
-from orbit_net._cluster.transactions.serving.authorization import TransactionGate
-from orbit_net._cluster.transactions.transport import coordinator_of
+from orbit_net._transports.transactions.replicas.coordinator import CoordinatorReplica, SharedLogCoordinator
+from orbit_net._transports.transactions.serving.authorization import TransactionGate
+from orbit_net._transports.transactions.transport import coordinator_of
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, StorageError, TransactionAborted, TransactionError
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo

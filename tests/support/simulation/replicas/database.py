@@ -6,7 +6,7 @@ from functools import partial
 
 import anyio
 
-from orbit_net._cluster.transactions.replicas.rounds import Rewound
+from orbit_net._transports.transactions.replicas.rounds import Rewound
 from orbit_net.errors import StorageError
 from support.simulation.replicas.model import Tables
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from orbit_net._cluster.transactions.core.commits import NUMBER_BITS, RETAINED
-from orbit_net._cluster.transactions.core.coordinator import LOST
-from orbit_net._cluster.transactions.core.records import Decided, Failed
-from orbit_net._cluster.transactions.replicas import rounds
-from orbit_net._cluster.transactions.replicas.rounds import LONG_SILENCE, SILENCE, Result, Rewound, Slot
-from orbit_net._cluster.transactions.transaction_id import SHARED_NUMBERS
+from orbit_net._transports.transactions.core.commits import NUMBER_BITS, RETAINED
+from orbit_net._transports.transactions.core.coordinator import LOST
+from orbit_net._transports.transactions.core.records import Decided, Failed
+from orbit_net._transports.transactions.replicas import rounds
+from orbit_net._transports.transactions.replicas.rounds import LONG_SILENCE, SILENCE, Result, Rewound, Slot
+from orbit_net._transports.transactions.transaction_id import SHARED_NUMBERS
 from support.simulation.violation import InvariantViolation
 
 _ABANDONED = 60

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from orbit_net._cluster.transactions.convert import TransactionIdConverter, TransactionVoteConverter
-from orbit_net._cluster.transactions.coordinating.core import DispatchedCore
-from orbit_net._cluster.transactions.coordinating.engine import CoordinatorEngine
-from orbit_net._cluster.transactions.coordinating.waiter import OutcomeWaiter
-from orbit_net._cluster.transactions.core import participant
-from orbit_net._cluster.transactions.core.coordinator import CoordinatorCore
-from orbit_net._cluster.transactions.core.history import History
-from orbit_net._cluster.transactions.core.lock_table import LockTable
-from orbit_net._cluster.transactions.core.participant import ParticipantCore
-from orbit_net._cluster.transactions.core.transaction import Transaction
-from orbit_net._cluster.transactions.core_driver import CoreDriver
-from orbit_net._cluster.transactions.participating.host import ParticipantHost
-from orbit_net._cluster.transactions.sending.batch_client import ExchangePool, NodeMessage, PostedBroadcast
-from orbit_net._cluster.transactions.serving import batch_service as exchange_service
-from orbit_net._cluster.transactions.serving import service
-from orbit_net._cluster.transactions.storage.disk import _DiskRecords
-from orbit_net._cluster.transactions.storage.journal import Journal
-from orbit_net._cluster.wal import record_log as recovery
-from orbit_net._cluster.wal.record_log import RecordLog, Segment
+from orbit_net._transports.common.wal import record_log as recovery
+from orbit_net._transports.common.wal.record_log import RecordLog, Segment
+from orbit_net._transports.transactions.convert import TransactionIdConverter, TransactionVoteConverter
+from orbit_net._transports.transactions.coordinating.core import DispatchedCore
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
+from orbit_net._transports.transactions.core import participant
+from orbit_net._transports.transactions.core.coordinator import CoordinatorCore
+from orbit_net._transports.transactions.core.history import History
+from orbit_net._transports.transactions.core.lock_table import LockTable
+from orbit_net._transports.transactions.core.participant import ParticipantCore
+from orbit_net._transports.transactions.core.transaction import Transaction
+from orbit_net._transports.transactions.core_driver import CoreDriver
+from orbit_net._transports.transactions.participating.host import ParticipantHost
+from orbit_net._transports.transactions.sending.batch_client import ExchangePool, NodeMessage, PostedBroadcast
+from orbit_net._transports.transactions.serving import batch_service as exchange_service
+from orbit_net._transports.transactions.serving import service
+from orbit_net._transports.transactions.storage.disk import _DiskRecords
+from orbit_net._transports.transactions.storage.journal import Journal
 from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog
 from support.mutation import Bug
 

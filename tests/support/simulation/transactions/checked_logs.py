@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from orbit_net._cluster.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
+from orbit_net._transports.transactions.core.records import Applied, Decided, Failed, Finished, Pruned, Undone, Voted
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["CheckedDecisionLog", "CheckedVoteLog"]

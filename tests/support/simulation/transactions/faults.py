@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from orbit_net._cluster.transactions.core.records import Applied, Decided, Finished, Undone, Voted
+from orbit_net._transports.transactions.core.records import Applied, Decided, Finished, Undone, Voted
 from support.simulation.disk import Pace
 
 __all__ = ["TransactionFaults"]

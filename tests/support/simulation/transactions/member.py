@@ -8,8 +8,8 @@ from random import Random
 
 import anyio
 
-from orbit_net._cluster.transactions.convert import TransactionMessageConverter
-from orbit_net._cluster.transactions.serving.authorization import TransactionGate
+from orbit_net._transports.transactions.convert import TransactionMessageConverter
+from orbit_net._transports.transactions.serving.authorization import TransactionGate
 from orbit_net.errors import StorageCorrupted
 from orbit_net.model import NodeId
 from orbit_net.transactions import (

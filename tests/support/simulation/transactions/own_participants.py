@@ -9,9 +9,9 @@ from random import Random
 import anyio
 
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._cluster.transactions.serving.authorization import TransactionGate
-from orbit_net._cluster.transactions.serving.branches import Branches
-from orbit_net._cluster.transactions.serving.recovery import Recovery
+from orbit_net._transports.transactions.serving.authorization import TransactionGate
+from orbit_net._transports.transactions.serving.branches import Branches
+from orbit_net._transports.transactions.serving.recovery import Recovery
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted, TransactionInDoubt, TransactionRefused
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo

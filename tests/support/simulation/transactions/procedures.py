@@ -16,8 +16,8 @@ from unittest import mock
 
 import anyio
 
-from orbit_net._cluster.transactions.placement import move
-from orbit_net._cluster.transactions.placement.custody import OfflineVoteLog
+from orbit_net._transports.transactions.placement import move
+from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net.errors import OrbitError
 from orbit_net.transactions import DiskVoteLog, move_states
 from support.mutation import Bug

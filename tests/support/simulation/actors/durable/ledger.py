@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from orbit_net._cluster.state.ids import reference_of
+from orbit_net._actors.state.ids import reference_of
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Ledger"]

@@ -1,0 +1,85 @@
+"""Registers the subclasses of ``Actor`` with a node. This module is the node's entry point into the package."""
+
+from __future__ import annotations
+
+import inspect
+from copy import copy
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._actors.actor_type import ActorType
+from orbit_net._actors.durable.actor import Actor
+from orbit_net._actors.durable.background.poller import ReminderPoller
+from orbit_net._actors.durable.background.sweeper import CHECK_INTERVAL, keep_sweeping
+from orbit_net._actors.durable.definition import ActorDefinition, is_durable
+from orbit_net._actors.durable.turns.host import Host
+from orbit_net._actors.durable.turns.reference import DurableRef
+from orbit_net._actors.durable.turns.runner import DurableRunner
+from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+
+    from orbit_net._actors.durable.turns.host import NodeAccess
+    from orbit_net._actors.hosting.activation import Activation
+    from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._rpc.transport.timers import Timers
+    from orbit_net._transports.streams.reply_to import ReplyTo
+    from orbit_net.model import AddressableReference, Invocation
+
+_OWN: Final = frozenset(name for name in vars(Actor) if not name.startswith("_"))
+
+
+class ActorClass(ActorType):
+    """An actor type with typed arguments. Raises :class:`ConfigurationError` for an unsupported annotation."""
+
+    def __init__(self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None) -> None:
+        local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
+        super().__init__(actor_class, name, factory, local)
+        self.invocable |= {RELEASE, REMIND, REPAIR}
+        self.definition = copy(ActorDefinition.of(actor_class))  # with the gaps of this node's store
+        for method in self._methods:
+            self.definition.method(method)
+
+
+class Registry(Host):
+    """A host that registers ``Actor`` classes, and runs the background tasks of the durable ones."""
+
+    ref_class: Final = DurableRef
+    """The class of handles, for a node that must not import this package until it needs it."""
+
+    def __init__(
+        self,
+        node: NodeAccess,
+        tasks: TaskOwner,
+        timers: Timers,
+        random: Random,
+        redeliver: Callable[[Invocation, ReplyTo], None],
+    ) -> None:
+        super().__init__(node, tasks, timers, random, redeliver)
+        self.reminders = ReminderPoller(self)
+        self.expect_reminder = self.reminders.expect
+        self.note_scheduling = self.reminders.scheduled
+        self.sweep_interval = CHECK_INTERVAL
+        self._polling = False
+
+    def start(self) -> None:
+        """Start delivering reminders and sweeping the store, if the node runs and has durable types."""
+        if self.durable_types and self._tasks.running and not self._polling:
+            self.start_soon(self.reminders.run, self.store)
+            self.start_soon(keep_sweeping, self.store, self.now, self.sweep_interval)
+            self._polling = True
+
+    def register(
+        self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None
+    ) -> tuple[ActorType, Callable[[Activation], DurableRunner]]:
+        """Return the actor type of a class, and the function that creates its runners."""
+        actor_type = ActorClass(actor_class, name, factory)
+        if actor_type.definition.stateful:
+            self.schemas.add(name, actor_type.definition)
+        self.classes[name] = actor_class
+        if is_durable(actor_class):
+            self.durable_types.add(name)
+            self.start()
+        return actor_type, partial(DurableRunner, self, actor_type.definition)

@@ -1,0 +1,56 @@
+"""Persists the map of which node stores each shard of transactional actor state, in a node's data folder."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._actors.homes.record import Record, decode_homes, encode_homes
+from orbit_net._transports.common.wal import LocalFiles, RecordLog
+from orbit_net._transports.common.wal.folders import TRANSACTION_LOG, TRANSACTIONS, check_folder, decoding, names_in
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+_ADVICE: Final = "Move this directory away and start the node again: it gets the record from the other nodes"
+
+
+class RecordStore:
+    """Appends each version of the record. Blocks; raises :class:`StorageError`."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._log = RecordLog(folder / "homes", advice=_ADVICE)
+
+    def has_vote_log(self) -> bool:
+        """Return whether the data folder has a vote log of any format."""
+        folder, files = self._folder / "transactions", LocalFiles()
+        check_folder(folder, TRANSACTIONS)
+        try:
+            return "votes.db" in names_in(folder, files) or bool(names_in(folder / "votes", files))
+        except OSError as error:
+            raise StorageError(f"{folder}: {error}") from error
+
+    def load(self) -> Record:
+        """Open and lock the log, and return the record. Call it before the vote log is created."""
+        check_folder(self._log.path, TRANSACTION_LOG)
+        batches = self._log.load()
+        if batches:
+            with decoding(self._log.path, TRANSACTION_LOG):
+                return decode_homes(batches[-1].records[0], self._log.path)
+        record = Record(fresh=not self.has_vote_log())
+        if record.fresh:  # else the next start would take the new vote log for one of an earlier release
+            self.save(record)
+        return record
+
+    def save(self, record: Record) -> None:
+        """Store a record durably."""
+        self._log.append([encode_homes(record)])
+
+    def close(self) -> None:
+        """Close the log and release its lock."""
+        self._log.close()
+
+    def __repr__(self) -> str:
+        return f"<RecordStore {self._log.path}>"

@@ -1,0 +1,192 @@
+"""Offline, blocking recovery of a node's data folder: restoring a backup, and forcing a new Raft cluster."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from dataclasses import replace
+from hashlib import sha256
+from itertools import islice
+from pathlib import Path
+from secrets import randbits
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._actors.etcd.fencing import decode_offset
+from orbit_net._actors.homes.core import UNKNOWN, merge_states
+from orbit_net._actors.homes.record import Home, Record
+from orbit_net._actors.homes.store import RecordStore
+from orbit_net._actors.keyspace.core.commands import decode_request, encode_request
+from orbit_net._actors.node.backup.actor_records import prepare_actors
+from orbit_net._actors.node.store.record import record_identity
+from orbit_net._transports.common.wal import LocalFiles
+from orbit_net._transports.common.wal.folders import NODE, check_folder, names_in
+from orbit_net._transports.raft.commands import decode_command
+from orbit_net._transports.raft.core.log import RaftLog
+from orbit_net._transports.raft.core.messages import Snapshot
+from orbit_net._transports.transactions.core.records import Kept
+from orbit_net.errors import ConfigurationError, DecodeError, StorageError
+from orbit_net.keyspace import Keyspace
+from orbit_net.model import NodeId
+from orbit_net.proto.etcdserverpb import LeaseRevokeRequest, PutRequest
+from orbit_net.proto.mvccpb import KeyValue
+from orbit_net.raft import DurableStorage, Entry, HardState, Membership
+from orbit_net.transactions import DiskVoteLog
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from orbit_net._actors.node.backup.file import Backup, Section
+    from orbit_net._actors.node.configuration.config import NodeConfig
+    from orbit_net.model import AddressableReference
+
+
+BUMP: Final = 10**12
+"""Added to the revision and the log index, which the old cluster may have raised since: three years at 10,000 writes a
+second. It is a constant because all restored nodes must compute the same state."""
+_BATCH: Final = 1_000
+
+
+def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
+    """Write this node's part of ``backup`` into its empty data folder, and return the number of states in it.
+
+    The result depends only on the backup, the names in ``[peers]`` and ``bump``, so nodes that are restored separately
+    form one cluster. Raises :class:`ConfigurationError`, :class:`StorageError` and :class:`TransactionRefused`.
+    """
+    folder, node = _folder(config), config.node_id
+    _check_restorable(backup, config, folder)
+    nodes = sorted({node, *(NodeId(name, node.namespace) for name in config.peers)})
+    digest = sha256(backup.checksum + repr((list(map(str, nodes)), bump)).encode()).digest()
+    assigned = _assign(backup.sections, nodes)
+    # For every node, so that a restore which cannot be completed fails on the first.
+    states = {each: _merge(sections, backup.shards) for each, sections in assigned.items()}[node]
+    homes = {shard: Home(each, UNKNOWN, 0) for each in nodes for section in assigned[each] for shard in section.shards}
+    # A snapshot of the key space has no transactional state: that is lost, and must not read as initial.
+    record = Record(homes or {each: Home(each, UNKNOWN, 0) for each in nodes}, digest[:8].hex())
+    backup, write_actors = prepare_actors(backup, config)
+    with closing(RecordStore(folder)) as store:
+        store.load()
+        store.save(Record(restoring=True))
+        record_identity(folder, write_actors())
+        with closing(DiskVoteLog(folder / "transactions" / "votes")) as log:
+            log.load()
+            records = (Kept(*each) for each in states.items())
+            while batch := list(islice(records, _BATCH)):
+                log.write(batch)  # type: ignore[arg-type]  # the built-in logs accept checkpoint records anywhere
+            held = {shard: Home(node, log.log_id, 1) for shard, home in homes.items() if home.node == node}
+        if backup.raft is not None:
+            members = replace(Membership.of(map(str, nodes)), cluster=1 + (int.from_bytes(digest[8:16]) >> 1))
+            data = backup.snapshot if backup.keyspace is None else _renewed(backup.keyspace, config, bump)
+            term = backup.raft.term + 1
+            with closing(DurableStorage(folder / "raft")) as storage:
+                storage.load()
+                storage.persist(HardState(term), Snapshot(backup.raft.index + bump, term, members, data), ())
+        record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
+        store.save(Record(fresh=True) if backup.unsharded else record)
+    return len(states)
+
+
+def _folder(config: NodeConfig) -> Path:
+    if config.folder is None:
+        raise ConfigurationError("cannot restore or recover a node without a data folder: set node.data")
+    check_folder(Path(config.folder), NODE)
+    return Path(config.folder)
+
+
+def _check_restorable(backup: Backup, config: NodeConfig, folder: Path) -> None:
+    if any(names_in(folder / name, LocalFiles()) for name in ("homes", "raft", "transactions")):
+        raise StorageError(f"{folder} already holds data: move it away, or set node.data to an empty folder")
+    if backup.raft is not None and not config.has_raft:
+        raise ConfigurationError("the backup has Raft's state, but this node has no Raft: set node.raft = true")
+    if backup.raft is not None and backup.keyspace is None and config.directory.kind == "raft":
+        raise ConfigurationError(
+            "cannot restore the backup with directory.kind = 'raft': it holds a program's own state machine, "
+            "not the built-in key-value store"
+        )
+
+
+def _assign(sections: Sequence[Section], nodes: Sequence[NodeId]) -> dict[NodeId, list[Section]]:
+    """Give each section to the node of the same name, or else to one that has the fewest."""
+    assigned = {node: [section for section in sections if section.node == node] for node in nodes}
+    for section in sections:
+        if section.node not in assigned:
+            min(assigned.values(), key=len).append(section)
+    return assigned
+
+
+def _merge(sections: Iterable[Section], shards: frozenset[NodeId]) -> Mapping[AddressableReference, str]:
+    states: dict[AddressableReference, str] = {}
+    ours: frozenset[NodeId] = frozenset()
+    for section in sections:
+        states |= merge_states(states, section.states, ours=ours, theirs=section.shards, shards=shards)
+        ours |= section.shards
+    return states
+
+
+def _renewed(keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[bytes]:
+    """Return a snapshot without the old nodes' directory entries, at a higher revision, and compacted there.
+
+    The compaction makes old watchers fail and read again, instead of missing the changes that were rolled back.
+    """
+    prefix = f"{config.directory.prefix}/".encode()
+    versions = keyspace.versions
+    entries = versions.range(prefix, prefix[:-1] + b"0") if config.directory.kind == "raft" else []
+    for lease in sorted({pair.lease for pair in entries} - {0}):
+        keyspace.apply(0, encode_request(LeaseRevokeRequest(id=lease)))
+    # A fencing token is a revision plus this offset, and is safe from later restores only while it follows the clock.
+    for pair in entries:
+        if pair.key.removeprefix(prefix).partition(b"/")[2] == b"fence" and (offset := decode_offset(pair.value)):
+            keyspace.apply(0, encode_request(PutRequest(key=pair.key, value=b"%d" % max(1, offset - bump))))
+    # Each revision needs a change. This one deletes a key that nobody uses.
+    versions.revision += bump - 1
+    versions.record(KeyValue(key=prefix + b"\0restored", mod_revision=versions.revision + 1))
+    versions.commit()
+    versions.compact(versions.revision)
+    return keyspace.snapshot_pieces()
+
+
+def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
+    """Make a stopped node the only member of a new Raft cluster, and return the last index of its old log.
+
+    Every entry of its log counts as committed: the lost nodes may have committed it. One atomic write makes the change.
+    Raises :class:`ConfigurationError` and :class:`StorageError`.
+    """
+    folder = _folder(config) / "raft"
+    if not names_in(folder, LocalFiles()):
+        raise StorageError(
+            f"cannot force a new Raft cluster: {folder} holds no Raft log; use the configuration and "
+            "node.data folder of a surviving member"
+        )
+    with closing(DurableStorage(folder)) as storage:
+        stored = storage.load()
+        log = RaftLog(stored.snapshot, stored.entries)
+        if not log.last_index:
+            raise StorageError(
+                f"cannot force a new Raft cluster: the Raft log in {folder} is empty; use the configuration and "
+                "node.data folder of a surviving member"
+            )
+        term = stored.hard_state.term + 1
+        members = replace(Membership.of([str(config.node_id)]), cluster=1 + randbits(63))
+        keyspace = _replayed(stored.snapshot, log.slice(stored.snapshot.index + 1, log.last_index))
+        if keyspace is None:
+            storage.persist(HardState(term), None, [Entry(term, log.last_index + 1, membership=members)])
+        else:
+            snapshot = Snapshot(log.last_index + bump, term, members, _renewed(keyspace, config, bump))
+            storage.persist(HardState(term), snapshot, ())
+    return log.last_index
+
+
+def _replayed(snapshot: Snapshot, entries: Sequence[Entry]) -> Keyspace | None:
+    """Return the key space after all entries, or None if the log is that of another state machine."""
+    keyspace = Keyspace()
+    if snapshot.index:
+        try:
+            for _ in keyspace.restore_pieces(iter(snapshot.data)):
+                pass
+        except DecodeError:
+            return None
+    recognised = bool(snapshot.index)
+    for entry in entries:
+        with suppress(Exception):  # as in the running node, a command that fails changes nothing
+            command = decode_command(entry.command)
+            recognised = recognised or decode_request(command) is not None
+            keyspace.apply(entry.index, command)
+    return keyspace if recognised else None

@@ -1,0 +1,61 @@
+"""Checks of an ``OrbitNode``'s security arguments, and the construction of its client gate."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._actors.node.configuration.unused import unused_settings, warn
+from orbit_net._actors.node.gates.proven_members import ProvenMembers
+from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
+from orbit_net._transports.common.auth.cluster_security import authenticates_nodes
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from orbit_net._actors.node.parts import NodeParts
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.server import ServerStream
+
+_log: Final = logging.getLogger("orbit_net.security")
+
+
+def gate_of_node(parts: NodeParts, authenticate: Interceptor[ServerStream[Any, Any]] | None) -> ClientGate:
+    """Return the gate of an ``OrbitNode``."""
+    gate = ClientGate(parts.node_id, ProvenMembers(parts).find, authenticate)
+    if authenticate is not None and parts.config.security is None:
+        raise ConfigurationError(
+            "authenticate= needs [security], by which the node recognizes its peers: set security.secrets"
+        )
+    return gate
+
+
+def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services: list[str]) -> None:
+    """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out."""
+    config = parts.config
+    security = config.security
+    if config.directory.kind == "raft" and security and not (security.trust_loopback or authenticates_nodes(security)):
+        raise ConfigurationError(
+            "security.trust_loopback is false, so the node must authenticate to its own key space: "
+            "set security.secrets, or security.client_verification"
+        )
+    warn(unused_settings(config, serves_keyspace=config.has_raft and parts.state_machine is None))
+    if security is None:
+        return
+    if security.authorize is not None and unguarded_services:
+        names = ", ".join(unguarded_services)
+        warn([f"authorize is not called for your own services ({names}): pass authenticate= or interceptors="])
+    if authenticates:
+        warn_of_trusted_loopback(security)
+
+
+def warn_if_unprotected(parts: NodeParts) -> None:
+    """Log a warning if every authenticated client may write the cluster's own keys in this node's key space."""
+    config = parts.config
+    serves_keyspace = config.has_raft and parts.state_machine is None
+    authorizes = config.security is not None and config.security.authorize is not None
+    if serves_keyspace and not config.directory.protected and not authorizes:
+        _log.warning(
+            "any client with a token can stop the cluster through the key space of %s, for example by revoking the "
+            "nodes' leases: set directory.protected = true, or restrict the key space with authorize",
+            parts.node_id,
+        )

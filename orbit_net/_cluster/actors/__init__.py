@@ -1,1 +1,0 @@
-"""Virtual actors: activation, invocation routing and the streams between nodes."""

@@ -1,8 +1,0 @@
-"""The write-ahead log (WAL) of Raft and transactions. It recovers all acknowledged records or reports corruption."""
-
-from orbit_net._cluster.wal.batch import Batch
-from orbit_net._cluster.wal.checkpoint import StoredCheckpoint
-from orbit_net._cluster.wal.files import FileLock, Files, LocalFiles, OpenFile
-from orbit_net._cluster.wal.record_log import RecordLog
-
-__all__ = ["Batch", "FileLock", "Files", "LocalFiles", "OpenFile", "RecordLog", "StoredCheckpoint"]

@@ -1,0 +1,85 @@
+"""A node's record of the claims that it has accepted: ``.hosts.json`` in its folder, or a row in its shared log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+import anyio
+
+from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._node.claims.rules import Judge
+from orbit_net._transports.common.wal import LocalFiles
+from orbit_net._transports.common.wal.directory import make_directory
+from orbit_net._transports.transactions.storage.hosts import read_hosts, write_hosts
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from orbit_net._node.claims.claim import Claim
+    from orbit_net._node.folder import DataFolder
+    from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.storage.hosts import Host
+
+
+class _Store(Protocol):
+    """Its methods block, and raise :class:`StorageError`."""
+
+    def read(self) -> dict[str, Host]:
+        """Return the stored entries."""
+
+    def write(self, hosts: Mapping[str, Host]) -> None:
+        """Replace the entries that were read last, durably."""
+
+
+class _HostsFile:
+    def __init__(self, log: Path) -> None:
+        self._log = log
+
+    def read(self) -> dict[str, Host]:
+        return read_hosts(self._log)
+
+    def write(self, hosts: Mapping[str, Host]) -> None:
+        try:
+            make_directory(self._log, LocalFiles())  # a node that runs no transactions has no vote log
+        except OSError as error:
+            raise StorageError(f"failed to create {self._log}: {error}") from error
+        write_hosts(self._log, hosts)
+
+
+class ClaimRecord:
+    """The record of a node whose ``storage`` is a folder, or the connection string of a shared log.
+
+    It is not cached: several workers may share it, and an operator may delete it. Methods raise :class:`StorageError`.
+    """
+
+    def __init__(self, topology: Topology, storage: DataFolder | str) -> None:
+        self._name = str(topology.own)
+        self.hosts = {kind: tuple(sorted(map(str, nodes))) for kind, nodes in topology.hosts.items()}
+        """The hosts of the node's arguments."""
+        self._store = _store_of(storage, self._name)
+        self._lock = anyio.Lock()
+
+    async def read(self) -> Judge:
+        """Return the rules with the current record."""
+        return Judge(self._name, self.hosts, await run_to_completion(self._store.read))
+
+    async def check(self, claim: Claim) -> str | None:
+        """Return the objection to a claim. Otherwise store it, if it is binding."""
+        if isinstance(self._store, _HostsFile) or claim.stored_types:  # a shared log's node stores no type
+            async with self._lock:
+                judge = await self.read()
+                if (objection := judge.objection(claim)) is not None:
+                    return objection
+                if claim.is_binding and (record := judge.record_with(claim)) != judge.record:
+                    await run_to_completion(self._store.write, record)
+        return None
+
+
+def _store_of(storage: DataFolder | str, node: str) -> _Store:
+    if not isinstance(storage, str):
+        return _HostsFile(storage.transactions / "votes")
+    from orbit_net._transports.transactions.replicas.hosts_table import HostsTable  # noqa: PLC0415 - an extra
+
+    return HostsTable(storage, node)

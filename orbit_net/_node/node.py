@@ -1,0 +1,422 @@
+"""``EmbeddedNode``: the lifecycle of the parts that its arguments ask for."""
+
+from __future__ import annotations
+
+import logging
+import socket
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.failing_loops import checkpoint_failures
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._node.claims.client import ClaimClient
+from orbit_net._node.claims.peer_check import check_peer
+from orbit_net._node.claims.service import ClaimService
+from orbit_net._node.folder import DataFolder
+from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
+from orbit_net._node.topology import read_topology
+from orbit_net._rpc.server.signals import serve_until_stopped
+from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
+from orbit_net._transports.health import OrbitHealthService
+from orbit_net.errors import ConfigurationError, OrbitError, StorageError
+from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
+from orbit_net.model import NodeId
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+    from os import PathLike
+    from types import TracebackType
+
+    from orbit_net._node.claims.agreement import Agreement
+    from orbit_net._node.group import GroupMember
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.proto.orbit.shared import InvocationRequestProto
+    from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
+    from orbit_net.server import Server, ServerStream
+    from orbit_net.transactions import Behaviour, PostgresParticipant, TransactionId, TransactionNode
+
+_READINESS: Final = "readiness"
+_LOG_CHECK: Final = 0.25
+"""Seconds between two checks whether the shared log is reachable, as between the attempts to reach it."""
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+
+@set_module("orbit_net.node")
+class EmbeddedNode(Openable):
+    """Transactions, Raft, invocation streams and health checks on one port, inside your program.
+
+    It runs only the parts that you pass arguments for. Unlike the nodes of an :class:`OrbitNode` cluster, its peers may
+    be different programs, and it has no actor classes and no operator service.
+
+    Entering the context returns once the node is listening. Leaving it hands over the Raft leadership and gives open
+    calls 30 s, which a block that has raised or is cancelled does not wait for. If a log or the state machine fails,
+    the node stops listening, and the block is cancelled and raises that error.
+
+    A node with a new folder uses its built-in participants only once all its peers have responded. If one knows of
+    another folder or other ``hosts``, entering the context or the block raises :class:`ConfigurationError`.
+
+    Args:
+        name: This node's name.
+        peers: The ``host:port`` of each node by name, including this one.
+        data: This node's own folder, on a durable disk.
+        shared_log: In place of ``data``, the connection string of a PostgreSQL database. Several workers may then run
+            this node, on one port. They have no ``state_machine``, and can host only a ``PostgresParticipant``. They
+            also start while the database is down.
+        participants: The transaction participant of each actor type. The node uses those that it hosts.
+        hosts: The node that hosts each of those types, or several that share its actors. It must be the same on all
+            nodes. A node without peers hosts all its participants.
+        state_machine: Makes the ``voters`` a Raft group that replicates it. Each of them accepts writes and reads.
+            They found the group once all are up with empty logs. A later node waits for ``raft.add_node``.
+        voters: The peers that have a ``state_machine``, if not all do.
+        invoke: Runs each invocation that arrives on a stream, as for :class:`~orbit_net.actors.OrbitConnectionService`.
+        security: TLS, and the authentication of the peers. A client then needs a certificate or the secret to invoke,
+            unless ``authenticate`` or ``security.authorize`` decides. Your own services are not guarded.
+        authenticate: An interceptor such as ``BearerAuthentication``, also for your own services. Health checks and the
+            peers' calls of the transports skip it. It needs ``security``.
+        listen: Where to listen, if not on the node's address in ``peers``.
+        replaces: The ID of a lost folder, from the error that a start without it raises, or several with commas. The
+            node's built-in participants then start from their initial state. It has no effect on a later loss.
+
+    Example::
+
+        async with EmbeddedNode("a", peers, data="data/a", state_machine=Counter()) as node:
+            await node.run()
+    """
+
+    def __init__(
+        self,
+        name: str,
+        peers: Mapping[str, str],
+        *,
+        data: str | PathLike[str] | None = None,
+        shared_log: str | None = None,
+        participants: Mapping[str, Behaviour | PostgresParticipant] | None = None,
+        hosts: Mapping[str, str | Collection[str]] | None = None,
+        state_machine: StateMachine | IncrementalStateMachine | None = None,
+        voters: Collection[str] | None = None,
+        invoke: Callable[[InvocationRequestProto], Awaitable[str] | str] | None = None,
+        security: ClusterSecurity | None = None,
+        authenticate: Interceptor[ServerStream[Any, Any]] | None = None,
+        listen: str | None = None,
+        replaces: str | None = None,
+    ) -> None:
+        instance("security", security, ClusterSecurity)
+        instance("listen", listen, str)
+        instance("replaces", replaces, str)
+        has_raft = state_machine is not None
+        has_transactions = participants is not None or hosts is not None or shared_log is not None
+        self._topology = topology = read_topology(name, peers, voters, hosts, participants, has_raft=has_raft)
+        storage = _storage_of(data, shared_log, has_raft=has_raft, has_transactions=has_transactions, replaces=replaces)
+        if has_transactions or (has_raft and topology.others):
+            check_identifies_nodes(security)
+        self._folder = storage if isinstance(storage, DataFolder) else None
+        self._has_shared_log = shared_log is not None
+        self._listen = listen or peers[name]
+        self._client = ClaimClient(topology, security)
+        self._tasks = TaskOwner("a node")
+        self._is_interrupted = False
+        self._failure: OrbitError | None = None
+        self._transactions: TransactionNode | None = None
+        self._agreement: Agreement | None = None
+        self._group: GroupMember | None = None
+
+        self.health = HealthRegistry()
+        """The statuses of both health services. The node sets ``readiness``; the other names are yours."""
+        self.health.set(_READINESS, ServingStatus.NOT_SERVING)
+        services: list[object] = [OrbitHealthService(self.health), GrpcHealthService(self.health)]
+        if security is not None and security.secret is not None:
+            services.append(security.service)
+        if storage is not None:
+            claims = ClaimService(topology, storage, security)
+            services.append(claims)
+            if has_transactions:
+                services.append(self._add_transactions(storage, participants or {}, security, claims, replaces))
+            if state_machine is not None:
+                services.append(self._add_raft(state_machine, security, claims))
+        if invoke is not None:
+            services.append(self._connection_service(invoke, security))
+        self.server: Server = NodeServer(services, topology, security, authenticate, self._step_aside)
+        """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
+
+    def _add_transactions(
+        self,
+        storage: DataFolder | str,
+        participants: Mapping[str, Behaviour | PostgresParticipant],
+        security: ClusterSecurity | None,
+        claims: ClaimService,
+        replaces: str | None,
+    ) -> object:
+        from orbit_net._node.transactions import assemble_transactions  # noqa: PLC0415 - only if used
+
+        self._transactions, self._agreement = assemble_transactions(
+            self._topology,
+            storage,
+            participants,
+            security=security,
+            service=claims,
+            client=self._client,
+            replaces=replaces,
+        )
+        return self._transactions.service
+
+    def _add_raft(
+        self, machine: StateMachine | IncrementalStateMachine, security: ClusterSecurity | None, claims: ClaimService
+    ) -> object:
+        from orbit_net._node.group import GroupMember  # noqa: PLC0415 - only if used
+
+        assert self._folder is not None
+        self._group = GroupMember(self._topology, self._folder.raft, machine, security, self._client)
+        claims.group_members = self._group.members
+        return self._group.service
+
+    def _connection_service(self, invoke: Any, security: ClusterSecurity | None) -> object:
+        from orbit_net._transports.streams.connection_service import OrbitConnectionService  # noqa: PLC0415 - only if used
+
+        return OrbitConnectionService(self._topology.own, invoke, security=security)
+
+    @property
+    def transactions(self) -> TransactionNode:
+        """The node's coordinator and participants. Raises :class:`ConfigurationError` if it has none."""
+        if self._transactions is None:
+            raise ConfigurationError(f"{self._topology.own} runs no transactions: pass participants= or hosts=")
+        return self._transactions
+
+    @property
+    def raft(self) -> RaftConsensus:
+        """The node's member of the Raft group. Raises :class:`ConfigurationError` if it has none."""
+        if self._group is None:
+            raise ConfigurationError(f"{self._topology.own} does not run Raft: pass state_machine=")
+        return self._group.raft
+
+    @checkpoint_failures
+    async def resolve_lost(self, coordinator: str) -> dict[TransactionId, bool]:
+        """End the transactions that are in doubt on this node because the node ``coordinator`` has lost its log.
+
+        Each commits if any host has committed it, and otherwise aborts. Returns whether each has committed. Call it on
+        every host, once the lost node runs again or is no longer in ``peers``.
+
+        Raises:
+            TransactionRefused: One of these nodes does not respond, or the coordinator still knows a transaction.
+        """
+        instance("coordinator", coordinator, str, optional=False)
+        self._check_open()
+        transactions = self.transactions
+        from orbit_net._node.resolving import resolve_lost  # noqa: PLC0415 - only if used
+
+        return await resolve_lost(self._topology, transactions, NodeId(coordinator))
+
+    # --- starting --------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Recover the logs, and start listening. Raises :class:`ConfigurationError` or :class:`StorageError`."""
+        self._bind_loop()
+        self._tasks.check_new()
+        try:
+            with opening("a node"):
+                await self._open_parts()
+                await self._start_listening()
+                await self._tasks.open()
+        except BaseException as error:
+            await self.aclose()
+            if self._folder is not None and _is_locked(error):
+                raise StorageError(
+                    f"{self._folder.path} is in use by another process or node. For a web server with several workers, "
+                    "pass shared_log= in place of data=. With a state_machine or built-in participants, run one worker"
+                ) from error
+            raise
+        self._start_tasks()
+        return self
+
+    async def _open_parts(self) -> None:
+        if self._folder is not None:
+            await run_to_completion(self._folder.claim, self._topology.own)
+        if self._transactions is not None:
+            await self._transactions.open()
+        if self._agreement is not None:
+            await self._agreement.start()
+        if self._group is not None:
+            await self._group.open()
+
+    async def _start_listening(self) -> None:
+        await self.server.open()
+        try:
+            await self.server.listen(self._listen, reuse_port=self._has_shared_log and hasattr(socket, "SO_REUSEPORT"))
+        except ConfigurationError as error:
+            raise ConfigurationError(
+                f"{error}. Check that no other process has the port. If the node's address in peers is not one of this "
+                "machine, or does not resolve yet, pass another, such as listen='0.0.0.0:PORT'"
+            ) from error
+
+    def _start_tasks(self) -> None:
+        self._tasks.start_soon(self._client.channels.watch)
+        if self._transactions is not None or self._group is not None:
+            for peer in self._topology.others:
+                self._tasks.start_soon(check_peer, self._topology, self._client, peer)
+        if self._transactions is not None and self._agreement is not None:
+            self._tasks.start_soon(self._stop_on_failure, self._transactions.wait_stopped)
+            self._tasks.start_soon(self._stop_on_failure, self._agreement.run)
+        if self._group is not None:
+            self._tasks.start_soon(self._stop_on_failure, self._group.raft.wait_stopped)
+            self._tasks.start_soon(self._stop_on_failure, self._group.run)
+        if self._group is None and not self._has_shared_log:
+            self.health.set(_READINESS, ServingStatus.SERVING)
+        else:
+            self._tasks.start_soon(self._follow_readiness)
+
+    async def _stop_on_failure(self, task: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await task()
+        except OrbitError as error:  # only a restart can help
+            self._fail(error)
+
+    def _fail(self, error: OrbitError) -> None:
+        if self._failure is None:
+            self._failure = error
+            _log.error("%s has stopped: %s", self._topology.own, error)
+        self.health.shut_down()
+        self._tasks.interrupt(error)
+        self.server.close()  # a web server outlives the block, so let its probes fail
+
+    # --- readiness -------------------------------------------------------------------------------
+
+    @checkpoint_failures
+    async def wait_ready(self) -> None:
+        """Wait until the node has every acknowledged Raft write and its vote counts, or it reaches ``shared_log``.
+
+        Another node may then stop. The health name ``readiness`` is SERVING from then on, except after 10 s without a
+        leader or the node's removal, and while ``shared_log`` is unreachable. Raises if the node stops first.
+
+        Without a majority the wait has no end, so keep it out of a web server's lifespan, which no signal interrupts.
+        It does not wait for the peers that must confirm a new folder.
+        """
+        self._check_open()
+        await self._become_ready()
+        if self._agreement is not None:
+            await self._agreement.try_to_agree()
+        self._check_running()
+
+    async def _become_ready(self) -> None:
+        await anyio.lowlevel.checkpoint()
+        if self._group is not None:
+            await self._group.wait_caught_up()
+        elif self._has_shared_log:
+            await self._wait_for_log(is_reachable=True)
+        self.health.set(_READINESS, ServingStatus.SERVING)
+
+    async def _follow_readiness(self) -> None:
+        with suppress(OrbitError):  # a part has stopped, which another task reports
+            while True:
+                await self._become_ready()
+                if self._group is not None:
+                    await self._group.wait_cut_off()
+                else:
+                    await self._wait_for_log(is_reachable=False)
+                self.health.set(_READINESS, ServingStatus.NOT_SERVING)
+
+    async def _wait_for_log(self, *, is_reachable: bool) -> None:
+        while self.transactions.coordinator.serving is not is_reachable:
+            self._check_running()
+            await anyio.sleep(_LOG_CHECK)
+
+    # --- stopping --------------------------------------------------------------------------------
+
+    @checkpoint_failures
+    async def run(self) -> None:
+        """Wait until the node has stopped, and raise the cause if it failed.
+
+        In the main task, SIGTERM and Ctrl-C start a graceful stop, by the rules of :meth:`Server.serve`.
+        """
+        await self._wait(lambda: serve_until_stopped(self.server, signals=None, grace=GRACE, started=lambda: None))
+
+    @checkpoint_failures
+    async def wait_stopped(self) -> None:
+        """Wait until the node has stopped, and raise the cause if it failed. Unlike ``run``, it handles no signal."""
+        await self._wait(self.server.wait_closed)
+
+    async def _wait(self, wait: Callable[[], Awaitable[None]]) -> None:
+        self._check_open()
+        try:
+            await wait()
+        finally:  # a failure also cancels the block, and this task if it belongs to that
+            if self._failure is not None:
+                raise self._failure
+
+    async def _step_aside(self) -> None:
+        """Prepare to stop listening: send new clients elsewhere, and spare the peers an election."""
+        self.health.shut_down()
+        if self._group is not None:
+            await self._group.hand_over()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._is_interrupted = error is not None
+        await super().__aexit__(kind, error, trace)
+
+    async def aclose(self) -> None:
+        """Hand over the Raft leadership, give open calls 30 s, and stop. A cancellation skips the wait for calls."""
+        self._check_loop("a node")
+        event_handler = None if self._group is None else self._group.node.caller()
+        await run_close(self._aclose, self.server._caller() or event_handler)  # noqa: SLF001 - not public
+
+    async def _aclose(self) -> None:
+        raft = None if self._group is None else self._group.raft
+        parts = (self._tasks, self.server, raft, self._transactions)
+        await close_in_turn(self._leave, *(part.aclose for part in parts if part is not None))
+
+    async def _leave(self) -> None:
+        if not self._tasks.running or self._tasks.interrupted:
+            return
+        if self._is_interrupted:
+            await self._step_aside()
+        else:
+            await self.server.drain(GRACE)
+
+    def _check_open(self) -> None:
+        if not self._tasks.opened:
+            raise ConfigurationError("the node is not open: use it inside 'async with EmbeddedNode(...) as node'")
+        self._tasks.check_home()
+
+    def _check_running(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+        if not self._tasks.running:
+            raise ConfigurationError("the node is closed: create a new one")
+
+    def __repr__(self) -> str:
+        return f"<EmbeddedNode {self._topology.own} on {self._listen}>"
+
+
+def _storage_of(
+    data: object, shared_log: object, *, has_raft: bool, has_transactions: bool, replaces: str | None
+) -> DataFolder | str | None:
+    """Return the node's folder, the connection string of its shared log, or None if it stores nothing."""
+    if shared_log is None:
+        if data is None and (has_raft or has_transactions):
+            raise ConfigurationError("the node needs a folder on a durable disk for its logs: pass data='data/NAME'")
+        return None if data is None else DataFolder(data)
+    if not isinstance(shared_log, str):
+        raise invalid_argument("shared_log", shared_log, "a PostgreSQL connection string", secret=True)
+    if has_raft:
+        raise ConfigurationError("a state_machine needs data= and a single worker: omit shared_log")
+    if data is not None or replaces:
+        raise ConfigurationError("a node with shared_log has no folder: omit data and replaces")
+    return shared_log
+
+
+def _is_locked(error: BaseException | None) -> bool:
+    """Return whether an error says that another process has locked a log."""
+    while isinstance(error, StorageError):
+        error = error.__cause__
+        if isinstance(error, BlockingIOError):
+            return True
+    return False

@@ -1,0 +1,1 @@
+"""The four transports of Orbit-RS, with its wire protocol: streams, health, transactions and Raft."""

@@ -1,0 +1,72 @@
+"""Actor references, which identify an actor by its type and key."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Self
+
+from orbit_net._base.known_hash import Hashed
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance
+from orbit_net._transports.common.model.frozen import builder, list_builder
+from orbit_net._transports.common.model.key import Int32Key, Int64Key, NoKey, StringKey
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from orbit_net._transports.common.model.key import Key
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class AddressableReference(Hashed):
+    """The identity of an actor: its type and its key. ``str`` gives ``type/key``, for display."""
+
+    addressable_type: str
+    key: Key
+
+    def __post_init__(self) -> None:
+        if not self.addressable_type:
+            raise ConfigurationError("an actor reference needs a type that is not empty")
+        given: object = self.addressable_type
+        if isinstance(given, type):
+            raise ConfigurationError(f"a reference takes the type's name, such as {given.__name__!r}, not a class")
+        if not isinstance(self.key, (StringKey, Int32Key, Int64Key, NoKey)):
+            raise ConfigurationError(
+                f"the key of {self.addressable_type} is {self.key!r}; it must be a Key, such as StringKey(text)"
+            )
+
+    @classmethod
+    def of(cls, addressable_type: str, key: str) -> Self:
+        """Return the reference of the actor with this type and :class:`StringKey`, as in ``of("Account", "ann")``."""
+        instance("key", key, str, optional=False)
+        return cls(addressable_type, StringKey(key))
+
+    def __hash__(self) -> int:
+        try:
+            return self._hash
+        except AttributeError:
+            # Hot path: each target of a broadcast may be new, so this saves the call of _hash_of().
+            made = hash((self.addressable_type, self.key))
+            object.__setattr__(self, "_hash", made)
+            return made
+
+    def __str__(self) -> str:
+        return f"{self.addressable_type}/{self.key}"
+
+
+@set_module("orbit_net.model")
+@dataclass(frozen=True, slots=True)
+class NamespacedAddressableReference:
+    """An actor reference together with its namespace."""
+
+    namespace: str
+    addressable_reference: AddressableReference
+
+    def __str__(self) -> str:
+        return f"{self.namespace}:{self.addressable_reference}"
+
+
+new_string_key: Final = builder(StringKey)
+new_reference: Final = builder(AddressableReference)
+new_string_keys: Final = list_builder(StringKey)
+new_references: Final = list_builder(AddressableReference)

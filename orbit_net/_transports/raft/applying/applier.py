@@ -1,0 +1,286 @@
+"""Applies committed Raft entries and snapshots to the state machine, in bounded batches.
+
+Unusual state machines are treated as follows:
+
+- ``apply`` calls ``consensus.close()``: no later command is applied. If it then raises, its own command does not count
+  as applied either.
+- A restore raises ``RuntimeError`` in ``start()``, as ``asyncio.run()`` does on an event loop: it is repeated on a
+  worker thread, with a warning.
+- ``apply`` is missing, is a generator or is an ``async def``: a warning when the node is created. It takes part in
+  elections, but ``propose`` raises ``ConfigurationError``.
+- A decorator hides an ``async def apply``: ``propose`` raises ``RaftError``, and the command has no effect.
+
+The nodes without the proposer log an exception of ``apply`` as a warning, because it may be a bug that only they have.
+They repeat the warning at most once an hour.
+
+A plain ``apply`` may return the coroutine of a function with another name, as in ``return self.notify()``. The proposer
+gets that coroutine as ``applied.result``, and can await it.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from contextlib import closing
+from types import CoroutineType
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from anyio.lowlevel import checkpoint
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.backend import clock
+from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._base.contracts import completed, is_written, not_run
+from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
+from orbit_net._base.validation import shown
+from orbit_net._transports.raft.commands import decode_command
+from orbit_net._transports.raft.core.messages import Entry, Snapshot
+from orbit_net._transports.raft.state_machine import is_incremental
+from orbit_net.errors import RaftError, StateMachineFailed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterable
+
+    from orbit_net._transports.raft.applying.waiters import Waiters
+    from orbit_net._transports.raft.core.messages import Ready
+    from orbit_net._transports.raft.state_machine import AnyStateMachine, StateMachine
+
+
+_log = logging.getLogger("orbit_net.raft")
+
+_ENTRIES: Final = 1_000
+"""Maximum entries per batch, so that other tasks can run between batches."""
+_SECONDS: Final = 0.01
+"""Time after which a batch ends: a fifth of the default heartbeat interval. It is measured on the event loop's clock,
+so that a simulation stays deterministic.
+"""
+_WORK: Final = 2_000
+"""Maximum work units per batch, for a state machine that applies commands in steps. A unit is a few microseconds."""
+_REMINDER: Final = 3_600.0
+"""Seconds between warnings of one type of exception from ``apply``. A state machine may refuse commands with it."""
+
+
+class MachineFailed(RaftError):
+    """The state machine failed to restore a snapshot, so its state is unknown."""
+
+
+class Applier:
+    """Applies entries and restores snapshots in log order, one batch per :meth:`work`, and resolves ``waiters``.
+
+    ``index`` is the last applied index. ``wake`` is called when :meth:`work` can continue after a pause.
+    """
+
+    def __init__(self, machine: AnyStateMachine, waiters: Waiters, index: int, *, wake: Callable[[], None]) -> None:
+        self.index = index
+        self.stopped = False
+        """Set when the node starts to close. No further entry is applied."""
+        self.busy = False
+        """Whether work is pending."""
+        self.grown = 0
+        """Total bytes of applied commands."""
+        self.on_first_command: Callable[[], None] | None = None
+        """Called before the first command is applied that does not change the members."""
+        self._machine = machine
+        self._waiters = waiters
+        self._wake = wake
+        self._clock = clock()
+        self._pauses = 0
+        self._queue: deque[Entry | Snapshot] = deque()
+        self._restoring: Generator[None, None, None] | None = None
+        self._stepwise = _stepwise(machine)
+        self._applying: Generator[int, None, Any] | None = None
+        self._budget = 0
+        self._not_applied_log = LogRateLimiter(OUTAGE)
+        self._raised_log = KeyedLogRateLimiter(_REMINDER)
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether the state machine has restored only a part of a snapshot."""
+        return self._restoring is not None
+
+    def take(self, ready: Ready, leader: str | None) -> None:
+        """Queue the snapshot, committed entries and confirmed reads of a ``Ready``."""
+        if ready.snapshot is not None:
+            self._queue.append(ready.snapshot)
+        self._queue.extend(ready.committed)
+        for read in ready.reads:
+            self._waiters.read_confirmed(read, leader)
+        self.busy = True
+
+    @property
+    def is_between_entries(self) -> bool:
+        """Whether the state is exactly that at ``index``, with no command or restore under way or interrupted."""
+        return self._applying is None and self._restoring is None and not self.stopped
+
+    def pause(self) -> None:
+        """Leave the state unchanged until the matching :meth:`resume`. Reads up to ``index`` still complete."""
+        self._pauses += 1
+
+    def resume(self) -> None:
+        """End one :meth:`pause`."""
+        self._pauses -= 1
+        self.busy = True
+        self._wake()
+
+    def work(self) -> None:
+        """Apply one batch. Raises :class:`MachineFailed` or :class:`StateMachineFailed` if the node must stop."""
+        if self._pauses or self.stopped:
+            self.busy = False
+        else:
+            self._apply_batch()
+            self.busy = bool(self._queue)
+        if self._restoring is None:
+            self._waiters.applied(self.index)
+
+    def _apply_batch(self) -> None:
+        self._budget = _WORK
+        end = self._clock() + _SECONDS
+        for _ in range(min(_ENTRIES, len(self._queue))):
+            first = self._queue[0]
+            is_done = self._restore(first) if isinstance(first, Snapshot) else self._apply(first)
+            if not is_done:
+                return
+            self.index = first.index
+            self._queue.popleft()
+            if self.stopped or self._clock() >= end:
+                return
+
+    def _restore(self, snapshot: Snapshot) -> bool:
+        """Run one restore step and return whether it was the last. A failure can leave the state inconsistent."""
+        if self._restoring is None:
+            self._restoring = restoring(self._machine, snapshot.data)
+        try:
+            next(self._restoring)
+        except StopIteration:
+            self._restoring = None
+        except BaseException as error:
+            reraise_fatal(error)
+            text = f"the state machine cannot restore the snapshot at {snapshot.index}: {type(error).__name__}"
+            raise MachineFailed(text) from error
+        else:
+            return False
+        self._waiters.skip_to(snapshot.index, snapshot.term)
+        return True
+
+    def _apply(self, entry: Entry) -> bool:
+        """Apply one entry, and return whether it is finished.
+
+        An exception of the state machine is the command's result and goes to the proposer, unless it stops the node.
+        One that is not an :class:`Exception` is logged and passed on as a :class:`RaftError`.
+        """
+        if entry.term > self._waiters.term:
+            self._waiters.reached(entry.index, entry.term)
+        result: Any = None
+        if entry.command:
+            if self.on_first_command is not None and entry.membership is None:
+                notify, self.on_first_command = self.on_first_command, None
+                notify()
+            try:
+                result = self._execute(entry)
+            except StateMachineFailed as error:
+                self.stopped = True
+                error.add_note(f"Raft entry {entry.index} was not applied on this node")
+                raise
+            except Exception as error:  # noqa: BLE001 - a state machine may raise anything
+                if self.stopped:  # apply() has closed its node
+                    _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
+                    return False
+                if not self._waiters.failed(entry, error):
+                    self._log_raised(entry, error)
+                return True
+            except BaseException as error:  # noqa: BLE001 - likewise
+                reraise_fatal(error)
+                _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
+                failure = RaftError(f"the state machine failed with {type(error).__name__}")
+                failure.__cause__ = error
+                self._waiters.failed(entry, failure)
+                return True
+        if self._applying is not None:
+            return False
+        if entry.index in self._waiters.entries or self._waiters.forwarded is not None:
+            self._waiters.done(entry, result)
+        return True
+
+    def _log_raised(self, entry: Entry, error: Exception) -> None:
+        """Log an exception that no proposer gets. This node cannot know whether the others have raised it too."""
+        # A status is a response to the proposer, as in the key space, and not a failure.
+        if isinstance(error, GRPCError) or not self._raised_log.count(type(error).__name__, time.monotonic()):
+            _log.debug("applying Raft entry %d raised %s", entry.index, shown(error))
+            return
+        _log.warning(
+            "applying Raft entry %d raised %s. Unless every node raises it, this node's state now differs from theirs. "
+            "To refuse a command without this warning, return a value or raise GRPCError. "
+            "To stop the node instead, raise StateMachineFailed",
+            entry.index,
+            type(error).__name__,
+            exc_info=error,
+        )
+
+    def _execute(self, entry: Entry) -> Any:
+        """Run or resume a command. If the budget ends first, ``_applying`` is set and the result means nothing."""
+        steps, self._applying = self._applying, None
+        if steps is None:
+            self.grown += len(entry.command)
+            command = decode_command(entry.command)
+            if self._stepwise is None:
+                result = self._machine.apply(entry.index, command)
+                # A wrapper may hide an async apply. Any other coroutine is a result, for the proposer to await.
+                if type(result) is CoroutineType and result.__name__ == "apply":
+                    error = self._not_applied(entry, result)
+                    if entry.membership is None:  # a change of members takes effect without the state machine
+                        raise error
+                    return None
+                return result
+            steps = self._stepwise(entry.index, command)
+        try:
+            while self._budget > 0:
+                self._budget -= next(steps)
+        except StopIteration as end:
+            return end.value
+        self._applying = steps
+        return None
+
+    def _not_applied(self, entry: Entry, coroutine: object) -> RaftError:
+        """Log that ``apply`` has returned a coroutine, and return the error for the proposer.
+
+        The node goes on, as after an exception of ``apply``. If it stopped, this entry would stop it at each restart.
+        """
+        reason = not_run("apply()", coroutine)
+        level = self._not_applied_log.level(time.monotonic(), logging.ERROR)
+        _log.log(level, "Raft entry %d was not applied: %s", entry.index, reason)
+        return RaftError(f"Raft entry {entry.index} was not applied: {reason}")
+
+
+def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, None, Any]] | None:
+    """Return the machine's ``_apply_steps``, unless its ``apply`` is overridden.
+
+    That is ``apply`` as a generator, which yields the work done since its last step. The key space has it, because
+    one command can delete millions of keys.
+    """
+    owner = next((each for each in (machine, *type(machine).__mro__) if "apply" in getattr(each, "__dict__", ())), None)
+    return getattr(machine, "_apply_steps", None) if "_apply_steps" in getattr(owner, "__dict__", ()) else None
+
+
+def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None, None, None]:
+    """Restore ``machine`` from snapshot data, yielding between steps."""
+    if is_incremental(machine):
+        steps: Any = machine.restore_pieces(iter(data))
+        if steps is not None:  # a plain method has restored in one step
+            yield from steps
+        return
+    restore: Callable[[bytes], object] = cast("StateMachine", machine).restore
+    if not is_written(restore):
+        raise TypeError(f"{type(machine).__name__} lacks restore(data), so it cannot load its snapshot")
+    completed("restore()", restore(b"".join(data)))
+
+
+async def restore_at_start(machine: AnyStateMachine, data: Iterable[bytes]) -> None:
+    """Restore ``machine`` on the event loop, and let other tasks run between batches of steps."""
+    now = clock()
+    end = now() + _SECONDS
+    with closing(restoring(machine, data)) as steps:
+        for _ in steps:
+            if now() >= end:
+                await checkpoint()
+                end = now() + _SECONDS

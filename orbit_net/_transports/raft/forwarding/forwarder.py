@@ -1,0 +1,149 @@
+"""Runs the forwarding core of a Raft node: waits for its calls, and passes its requests to the transport.
+
+``RaftConfig.forward`` affects only its own node. Every leader serves its voters and learners, under the same
+authentication as for other messages.
+
+What ``propose`` does on a follower:
+
+- The connection breaks, or the leader fails or changes: the call continues. If this node cannot tell whether the
+  command was committed, ``OutcomeUnknown``.
+- The timeout expires: ``NotLeader`` if no leader can have the command, otherwise ``OutcomeUnknown``.
+- ``max_bytes`` or ``max_uncommitted`` is exceeded here or on the leader, or 4,096 calls wait to be sent:
+  ``ProposalDropped``.
+- This node was removed, or the leader rejects its credentials: ``NotLeader`` with the reason. A command in flight may
+  get ``OutcomeUnknown``.
+- The leader runs Orbit-RS: ``NotLeader`` with the reason.
+- The transport is not a ``GrpcRaftTransport``, or has no address for the leader: ``NotLeader`` with the reason.
+
+A read is repeated until its timeout. It fails at once only if too many calls wait, if this node was removed or
+rejected, or if the leader or the transport cannot forward. If you override the transport's ``send``, it does not see
+forwarded requests.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from anyio.lowlevel import checkpoint
+
+from orbit_net._base.observe.topics import observed
+from orbit_net._transports.raft.applying.waiters import Applied, PendingRequest
+from orbit_net._transports.raft.forwarding.core import ForwardingCore
+from orbit_net.errors import NotLeader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._transports.common.feature_settings import RaftConfig
+    from orbit_net._transports.raft.forwarding.intake import ForwardIntake
+    from orbit_net._transports.raft.forwarding.messages import ForwardRequest, ForwardResponse
+    from orbit_net._transports.raft.running.driver import Driver
+
+
+class Forwarder:
+    """Proposes and reads through the current leader, which may be this node.
+
+    A transport that can reach another leader has the private method ``_forward_to_leader(request, forwarder)``. It
+    reports to :meth:`receive` and :meth:`link_failed`.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        intake: ForwardIntake,
+        transport: object,
+        config: RaftConfig,
+        election_remedy: Callable[[], str],
+    ) -> None:
+        self._driver = driver
+        self._intake = intake
+        self._election_remedy = election_remedy
+        self._transport_name = type(transport).__name__
+        self._send: Callable[[ForwardRequest, Forwarder], None] | None = getattr(transport, "_forward_to_leader", None)
+        # Not from the node's Random: with a fixed seed, a restarted node would get the responses of its last run.
+        session = int.from_bytes(os.urandom(8))
+        self._core = driver.waiters.forwarded = ForwardingCore(driver.core, config, session)
+        self._is_flush_due = False
+
+    async def propose(self, command: bytes, timeout: float) -> Applied:
+        """Return once ``command`` is applied on this node."""
+        self._driver.check_running()
+        if observed.raft is None:
+            call = PendingRequest()
+        else:
+            from orbit_net._transports.raft.running.node_stats import ReportedWaiter  # noqa: PLC0415 - loaded only when observed
+
+            call = ReportedWaiter(self._driver.core.id)
+        self._core.propose(call, command)
+        result = await self._wait(call, timeout, is_read=False)
+        return Applied(call.index, result)
+
+    async def read_index(self, timeout: float) -> int:
+        """Return the leader's read index once it is applied on this node."""
+        driver, call = self._driver, PendingRequest()
+        deadline = driver.timers.now() + timeout
+        self._core.read(call)
+        index: int = await self._wait(call, timeout, is_read=True)
+        # A follower may have begun to restore a snapshot since. That takes one step in each iteration of the loop.
+        while driver.is_restoring and not driver.stopped:
+            if driver.timers.now() >= deadline:
+                raise self._core.timeout_error(call, is_read=True)
+            await checkpoint()
+        driver.check_running()
+        return index
+
+    async def _wait(self, call: PendingRequest, timeout: float, *, is_read: bool) -> Any:
+        if not self._is_flush_due:
+            self._is_flush_due = self._driver.in_next_turn(self._flush)
+        timers = self._driver.timers
+        timer = timers.add(timers.now() + timeout, call)
+        try:
+            await call.settle()
+            if not call.done:
+                raise self._core.timeout_error(call, is_read=is_read)
+            return call.take()
+        except NotLeader as error:
+            if error.leader is None:
+                error.args = (f"{error}; {self._election_remedy()}",)
+            raise
+        finally:
+            timers.cancel(timer)
+            if not call.done:
+                self._core.forget(call)
+
+    def _flush(self) -> None:
+        """Send the new calls from inside a turn, so that a leader appends all its own commands in that turn."""
+        self._is_flush_due = False
+        now = self._driver.timers.now()
+        while requests := self._core.poll(now):
+            for request in requests:
+                if request.target == request.sender:
+                    self._intake.serve(request, lambda response: self._core.receive(response, now), now)
+                else:
+                    self._dispatch(request)
+
+    def poll(self) -> None:
+        """Send the requests that are due. Call this after each turn."""
+        if self._driver.stopped:
+            return
+        for request in self._core.poll(self._driver.timers.now()):
+            self._dispatch(request)
+
+    def _dispatch(self, request: ForwardRequest) -> None:
+        if request.target == request.sender:
+            self._intake.receive(request, self.receive)
+        elif self._send is not None:
+            self._send(request, self)
+        else:
+            reason = f"the transport {self._transport_name} cannot carry forwarded requests; use GrpcRaftTransport"
+            self.link_failed(request.term, reason, is_refusal=True)
+
+    def receive(self, response: ForwardResponse) -> None:
+        """Process the leader's response."""
+        self._core.receive(response, self._driver.timers.now())
+        self.poll()
+
+    def link_failed(self, term: int, reason: str, *, is_refusal: bool) -> None:
+        """Report that the connection to the leader of ``term`` has failed, or that the leader refuses it."""
+        self._core.link_failed(term, reason, self._driver.timers.now(), is_refusal=is_refusal)

@@ -1,0 +1,126 @@
+"""The leader's side of forwarding: appends each member's commands once, and confirms its reads."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import anyio
+
+from orbit_net._base.lru import BoundedDict
+from orbit_net._base.observe.topics import observed
+from orbit_net._transports.raft.forwarding.messages import ForwardResponse
+from orbit_net.errors import NotLeader, ProposalDropped
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._transports.raft.applying.waiters import PendingRequest
+    from orbit_net._transports.raft.core.messages import Context
+    from orbit_net._transports.raft.forwarding.messages import ForwardRequest
+    from orbit_net._transports.raft.running.driver import Driver
+
+Reply: TypeAlias = "Callable[[ForwardResponse], None]"
+
+_MAX_SESSIONS: Final = 1_024
+"""Sessions whose last response is kept. No copy of a request is in flight through so many restarts of members."""
+
+
+class ForwardIntake:
+    """Serves forwarded requests. Every node has one, whether or not it forwards its own calls."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver = driver
+        self._term = 0  # the last term in which this process has served a request as the leader
+        self._responses: BoundedDict[tuple[str, int], ForwardResponse] = BoundedDict(_MAX_SESSIONS)
+        self._reads: dict[str, tuple[ForwardRequest, PendingRequest, Reply]] = {}
+        self._uncommitted: deque[int] = deque()  # the last index of each batch from another node
+
+    def receive(self, request: ForwardRequest, reply: Reply) -> None:
+        """Serve a request in the next turn. An overloaded node drops it, and the sender retransmits it."""
+        self._driver.in_next_turn(partial(self.serve, request, reply, anyio.current_time()))
+
+    def serve(self, request: ForwardRequest, reply: Reply, received_at: float) -> None:
+        """Serve a request from an authenticated sender. Call this only inside a turn."""
+        if self._driver.is_leader:
+            self._term = self._driver.core.term
+        if request.term != self._term:
+            return  # no rejection: this node may have appended a copy before it restarted
+        if request.commands:
+            if not self._driver.defers(partial(self.serve, request, reply, received_at)):
+                self._append_once(request, reply, received_at)
+        elif request.is_read and not self._refusal(request):
+            self._start_read(request, reply)
+        else:
+            reply(ForwardResponse(request.session, request.number, refusal=self._refusal(request)))
+
+    def _refusal(self, request: ForwardRequest) -> str:
+        core = self._driver.core
+        if request.sender == core.id or request.sender in core.log.membership.members:
+            return ""
+        return f"{request.sender} is not a member of the Raft cluster"
+
+    def _append_once(self, request: ForwardRequest, reply: Reply, received_at: float) -> None:
+        core, key = self._driver.core, (request.sender, request.session)
+        response = self._responses.get(key)
+        if response is None or response.number < request.number:
+            response = ForwardResponse(request.session, request.number, refusal=self._refusal(request))
+            before = core.log.last_index
+            if not response.refusal:
+                response.outcomes = [self._append(*command, received_at) for command in request.commands]
+            if request.sender != core.id and core.log.last_index > before:
+                self._uncommitted.append(core.log.last_index)
+        self._responses[key] = response
+        reply(response)
+
+    def _append(self, command: bytes, context: Context, received_at: float) -> tuple[int, str]:
+        core = self._driver.core
+        try:
+            index = core.propose(command, timestamp=time.time_ns() // 1_000_000, context=context)
+        except NotLeader:
+            return 0, ""
+        except ProposalDropped as error:
+            return 0, str(error) if core.transferee is None else ""
+        if context and observed.raft is not None:
+            from orbit_net._base.observe.raft import EntryPhase  # noqa: PLC0415 - loaded only when observed
+
+            observed.raft.tell(EntryPhase(core.id, index, "append", anyio.current_time() - received_at, context))
+        return index, ""
+
+    def _start_read(self, request: ForwardRequest, reply: Reply) -> None:
+        pending, waiter, _ = self._reads.get(request.sender, (None, None, None))
+        # A retransmission must not restart a slow confirmation.
+        if waiter is None or pending != request:
+            waiter = self._driver.read_index(is_local=False)  # the sender waits for its own state machine
+        self._reads[request.sender] = request, waiter, reply
+
+    def after_turn(self) -> None:
+        """Respond to confirmed reads, and send the commit index at once if another node's caller waits for it."""
+        if not (self._reads or self._uncommitted):
+            return
+        driver = self._driver
+        if not driver.is_leader:
+            self._reads.clear()
+            self._uncommitted.clear()
+            return
+        is_awaited = False
+        while self._uncommitted and self._uncommitted[0] <= driver.core.log.commit:
+            self._uncommitted.popleft()
+            is_awaited = True
+        for sender in [sender for sender, (_, waiter, _) in self._reads.items() if waiter.done]:
+            _finish_read(*self._reads.pop(sender))
+            is_awaited |= sender != driver.core.id
+        if is_awaited:
+            driver.announce_commit()
+
+
+def _finish_read(request: ForwardRequest, waiter: PendingRequest, reply: Reply) -> None:
+    try:
+        outcome = waiter.take(), ""
+    except NotLeader:
+        return  # the sender repeats the read in the next term
+    except ProposalDropped as error:
+        outcome = 0, str(error)
+    reply(ForwardResponse(request.session, request.number, [outcome]))

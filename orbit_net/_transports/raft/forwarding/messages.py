@@ -1,0 +1,41 @@
+"""The messages between a forwarding member and the Raft leader."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._transports.raft.core.messages import Context
+
+
+@dataclass(slots=True)
+class ForwardRequest:
+    """Commands, or a request for a read index, for the leader of ``term`` only. With neither it is a handshake.
+
+    ``session`` is random for each start of the sender, and ``number`` increases within a session.
+    """
+
+    term: int
+    sender: str
+    target: str
+    session: int = field(repr=False)
+    number: int
+    commands: Sequence[tuple[bytes, Context]] = field(default=(), repr=False)
+    is_read: bool = False
+
+
+@dataclass(slots=True)
+class ForwardResponse:
+    """The response to the request with this ``session`` and ``number``.
+
+    ``outcomes`` has a log index and an error for each command, or one pair for a read. Index 0 is a rejection, which is
+    temporary if the error is empty. ``refusal`` is the reason for rejecting the whole request.
+    """
+
+    session: int = field(repr=False)
+    number: int
+    outcomes: Sequence[tuple[int, str]] = ()
+    refusal: str = ""

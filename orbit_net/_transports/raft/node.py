@@ -1,0 +1,737 @@
+"""A Raft node: recovers its log, runs the driver and the transport, and waits for the results of requests.
+
+Applications use it through ``RaftConsensus``, whose docstrings are the contract of the methods that both have. The gRPC
+service, the key space and the cluster nodes use it directly.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+
+import anyio
+from anyio.lowlevel import checkpoint
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.contracts import Method, implements
+from orbit_net._base.validation import instance
+from orbit_net._rpc.call_variables import outside_call
+from orbit_net._rpc.transport.fair_queue import current_fair_queue
+from orbit_net._transports.common.wal.stuck_writes import run_watched
+from orbit_net._transports.raft.applying.applier import restore_at_start
+from orbit_net._transports.raft.applying.waiters import Applied, Conditions
+from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, encode_command
+from orbit_net._transports.raft.core.cluster_id import with_latest_id
+from orbit_net._transports.raft.core.log import EntryId, RaftLog
+from orbit_net._transports.raft.core.membership import Membership
+from orbit_net._transports.raft.core.messages import AppendEntriesRequest, HardState, Snapshot, VoteRequest
+from orbit_net._transports.raft.core.raft import RaftCore
+from orbit_net._transports.raft.events.notifications import FORMER_VOTERS, StateChangePublisher, awaited_former_voters
+from orbit_net._transports.raft.events.notifier import EventNotifier
+from orbit_net._transports.raft.forwarding.forwarder import Forwarder
+from orbit_net._transports.raft.forwarding.intake import ForwardIntake
+from orbit_net._transports.raft.members.address_hints import warn_of_unshared_addresses, with_hints
+from orbit_net._transports.raft.members.member_check import MemberCheck
+from orbit_net._transports.raft.members.promotion import PromotionCheck
+from orbit_net._transports.raft.members.removal import RemovalCheck
+from orbit_net._transports.raft.peer_auth import PeerAuthenticator
+from orbit_net._transports.raft.running.driver import Driver
+from orbit_net._transports.raft.sending.basic_messages import completed_request
+from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_calls
+from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
+from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
+from orbit_net._transports.raft.snapshots.intake import SnapshotIntake
+from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental, why_unusable
+from orbit_net._transports.raft.storage.contract import persist
+from orbit_net._transports.raft.storage.encoding import readable
+from orbit_net._transports.raft.storage.gaps import check_no_gap
+from orbit_net._transports.raft.storage.memory import MemoryStorage
+from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
+from orbit_net.model import NodeId
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable
+    from random import Random
+
+    from orbit_net._base.aio.closing import Caller
+    from orbit_net._base.validation import Timeout
+    from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
+    from orbit_net._transports.raft.applying.waiters import PendingRequest
+    from orbit_net._transports.raft.commands import RaftCommand
+    from orbit_net._transports.raft.core.messages import CoreStatus, Message
+    from orbit_net._transports.raft.forwarding.intake import Reply
+    from orbit_net._transports.raft.forwarding.messages import ForwardRequest
+    from orbit_net._transports.raft.state_machine import AnyStateMachine, RaftEventHandler
+    from orbit_net._transports.raft.storage.memory import Storage
+    from orbit_net._transports.raft.transport import MessageTransport, RaftTransport, UnaryTransport
+    from orbit_net.security import ClusterSecurity
+
+_log: Final = logging.getLogger("orbit_net.raft")
+
+_GAP_ADVICE: Final = (
+    "To recover it from the other nodes, start this node with an empty storage and cluster_nodes=[]. "
+    "For an EmbeddedNode, remove the folder raft in its data"
+)
+
+
+def recover(
+    node: str,
+    first: Membership,
+    storage: Storage,
+    machine: AnyStateMachine,
+    *,
+    config: CoreConfig,
+    random: Random,
+    founders: frozenset[str] = frozenset(),
+    objection: str | None = None,
+) -> tuple[RaftCore, Iterable[bytes] | None]:
+    """Load ``storage``, and return the core and the data to restore ``machine`` from, if there is a snapshot. Blocks.
+
+    ``first`` is the initial membership, used only if the storage has none. With ``founders``, whose votes the first
+    leader needs, it is used until the log has an entry. Raises :class:`StorageError`, or
+    :class:`ConfigurationError` if there is an ``objection`` to ``first`` and the storage is empty.
+    """
+    stored = storage.load()
+    check_no_gap(stored, where=storage, advice=_GAP_ADVICE)
+    snapshot, hard_state = stored.snapshot, stored.hard_state
+    if stored.empty and objection is not None:
+        raise ConfigurationError(objection)
+    if stored.empty:
+        # The node may be an existing member that has lost its disk. The other members' responses will show.
+        hard_state = HardState(newcomer=True)
+    if stored.empty and first.voters:
+        # Store the initial membership in an empty snapshot, so that a later change of the argument has no effect.
+        snapshot = Snapshot(membership=first)
+        persist(storage, hard_state, snapshot, ())
+    elif first.voters and not (snapshot.membership.members or snapshot.index or stored.entries):
+        # A crash has interrupted that write after the hard state.
+        snapshot = Snapshot(membership=first)
+        persist(storage, None, snapshot, ())
+    elif founders and snapshot.membership != first and not (snapshot.index or stored.entries):
+        # A wrong name has kept the cluster from being founded, and was corrected.
+        snapshot = Snapshot(membership=first)
+        persist(storage, None, snapshot, ())
+    data = None
+    if snapshot.index:
+        # What is needed in one piece is read here, off the event loop.
+        data = snapshot.data if is_incremental(machine) else [b"".join(snapshot.data)]
+    log = RaftLog(*with_latest_id(snapshot, stored.entries), log_id=stored.log_id)
+    core = RaftCore(node, log, hard_state, config=config, random=random)
+    core.bootstrap.founders = founders
+    return core, data
+
+
+def _plain_names(voters: frozenset[str], transport: object) -> str | None:
+    """Return why ``voters`` cannot elect a leader, if too many are strings: over gRPC a vote has the full ID."""
+    plain = sorted(name for name in voters if ":" not in name)
+    if not isinstance(transport, GrpcRaftTransport) or len(voters) < 2 or 2 * len(plain) < len(voters):
+        return None
+    return (
+        f"the Raft members {', '.join(plain)} cannot elect a leader, because each was given as a str: "
+        f"pass NodeId({plain[0]!r}) and so on as node_id and in cluster_nodes"
+    )
+
+
+_TRANSPORT: Final = (
+    Method("run", ("receiver",), is_plain=False, is_required=False, keywords=("task_status",)),
+    Method("send", ("message",), is_required=False),  # a cluster of one node sends nothing
+)
+
+
+def _message_transport(transport: UnaryTransport) -> MessageTransport:
+    """Return ``transport``, or an adapter if it has only Orbit-RS's methods. Raises :class:`ConfigurationError`."""
+    if has_only_calls(transport):
+        return CallSender(transport)
+    missing = [name for name in ("run", "send") if not callable(getattr(transport, name, None))]
+    if missing:
+        raise ConfigurationError(
+            f"{type(transport).__name__} is not a RaftTransport: it lacks {' and '.join(missing)}. It needs run and "
+            "send, or else all of send_vote_request, send_append_entries and broadcast_heartbeat"
+        )
+    implements("transport", transport, "a RaftTransport", _TRANSPORT)
+    return cast("MessageTransport", transport)
+
+
+class Position(NamedTuple):
+    """A node's own progress in Raft.
+
+    Attributes:
+        applied: The last index that is durable here and that the state machine has applied.
+        has_leader: Whether a leader is known.
+        is_admitted: False while the node started with an empty log and does not count towards a quorum yet.
+        is_learner: Whether it is a member without a vote.
+        can_commit: False if the leader, or too many members for a majority, persist no log.
+    """
+
+    applied: int = 0
+    has_leader: bool = False
+    is_admitted: bool = False
+    is_learner: bool = False
+    can_commit: bool = True
+
+
+class RaftNode:
+    """The implementation of ``RaftConsensus``, and the receiver of its transport.
+
+    Attributes:
+        driver: None until the node has started, as is ``transport``.
+        checks_members: Whether ``cluster_nodes`` is compared with the stored members. Clear it before the start.
+        founders: The nodes whose votes a new cluster needs, instead of a majority. Set it before the start.
+        leader_listeners: Called when the leader may have changed. They must not block or raise.
+        replies: Routes responses to the incoming calls that carried the requests.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        cluster_nodes: Collection[NodeId],
+        config: RaftConfig,
+        *,
+        state_machine: AnyStateMachine | None,
+        storage: Storage | None,
+        handlers: Iterable[RaftEventHandler],
+        random: Random,
+        security: ClusterSecurity | None,
+    ) -> None:
+        self.node_id = node_id
+        self.config = config
+        self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
+        self.storage: Storage = MemoryStorage() if storage is None else storage
+        self.replies = ReplyRouter()
+        self.snapshots = SnapshotIntake(config.max_snapshot, getattr(storage, "directory", None))
+        self.recognition = PeerAuthenticator(node_id, security)
+        self.events = EventNotifier(node_id, handlers)
+        self.driver: Driver | None = None
+        self.transport: MessageTransport | None = None
+        self.checks_members = True
+        self.founders: frozenset[str] = frozenset()
+        self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
+        self.leader_listeners = self._notifications.listeners
+        self._cannot_apply = None if state_machine is None else why_unusable(state_machine)
+        self._has_default_storage = storage is None
+        self._first = readable(Membership.of(map(str, cluster_nodes)))
+        self._random = random
+        self._has_only_calls = False
+        self._member_check: MemberCheck | None = None
+        self._router: MessageRouter | None = None
+        self._forwarder: Forwarder | None = None
+        self._forward_intake: ForwardIntake | None = None
+        self._removal_checks: set[RemovalCheck] = set()
+        self._tasks = TaskOwner("a RaftConsensus")
+        self._conditions = Conditions()
+        self._stopped = anyio.Event()
+
+    # --- lifecycle ---------------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        """Prepare to run background tasks."""
+        await self._tasks.open()
+
+    def caller(self) -> Caller | None:
+        """Return the current task if it is one of this node's, such as the one that runs the event handlers."""
+        return self._tasks.caller()
+
+    def stop_applying(self) -> None:
+        """Apply no further command. Safe to call from any thread."""
+        if self.driver is not None:
+            self.driver.stop_applying()
+
+    async def aclose(self) -> None:
+        """Stop the node, fail all waiting calls, and close the storage."""
+        try:
+            await self._tasks.close()
+        finally:
+            self._stop()  # a task that is cancelled before it starts does not run its finally block
+            self.storage.close()
+
+    async def start(self, transport: RaftTransport | UnaryTransport) -> None:
+        """Recover from storage and start participating in the cluster."""
+        if not self._tasks.running:
+            raise ConfigurationError("start() must be called inside 'async with RaftConsensus(...) as consensus'")
+        if self.driver is not None:
+            raise ConfigurationError("a RaftConsensus can be started only once; create a new one")
+        sender = _message_transport(transport)
+        self._has_only_calls = isinstance(sender, CallSender)
+        config = self.config.in_ticks()
+        if self._has_only_calls:
+            config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
+        core = await self._recover(config, _plain_names(self._first.voters, transport))
+        router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
+        self.driver = Driver(
+            core, self.storage, self.state_machine, self.config, send=router.send, changed=self._on_turn
+        )
+        self.transport = sender
+        if self.config.forward:
+            intake = self._forward_intake = ForwardIntake(self.driver)
+            self._forwarder = Forwarder(self.driver, intake, transport, self.config, self._election_remedy)
+        self.recognition.begin(self.driver, router.reaches)
+        if self._has_only_calls:
+            core.cluster_id.may_generate = False
+            self.driver.keep_whole_log()
+        if self._has_default_storage:
+            self.driver.before_first_command(self._warn_of_default_storage)
+        listed = self._first.voters
+        if self.checks_members and listed and listed != core.log.membership.voters:
+            self._member_check = MemberCheck(listed, core, transport, self._tasks)
+        # Start the transport first: the driver's first iteration may already send messages.
+        with outside_call():  # a handler may start the node, which then applies the commands of all callers
+            await self._tasks.start(sender.run, self)
+            self._tasks.start_soon(self._run, self.driver)
+            self._tasks.start_soon(self.events.run, self.driver.stop)
+            self._tasks.start_soon(self.events.watch)
+        self._on_turn()
+
+    async def _recover(self, config: CoreConfig, objection: str | None) -> RaftCore:
+        storage, machine = self.storage, self.state_machine
+        load = partial(
+            recover,
+            str(self.node_id),
+            self._first,
+            storage,
+            machine,
+            config=config,
+            random=self._random,
+            founders=self.founders,
+            objection=objection,
+        )
+        if type(storage) is MemoryStorage:  # a subclass may block
+            # Virtual time would pass during the wait for a thread, and a test's other nodes would hold elections.
+            await checkpoint()
+            core, data = load()
+        else:
+            core, data = await run_watched(storage, load, is_bulk=True)
+        if data is not None:
+            await restore_at_start(machine, data)
+        return core
+
+    def _warn_of_default_storage(self) -> None:
+        _log.warning(
+            "%s keeps its Raft log in memory, so acknowledged writes are lost if a majority restarts: pass "
+            "storage=DurableStorage(folder), or storage=MemoryStorage() if that is intended",
+            self.node_id,
+        )
+
+    async def _run(self, driver: Driver) -> None:
+        def max_stall() -> float:
+            if len(driver.core.log.voters) <= 1:  # no other member can start an election
+                return inf
+            return min(self.config.election_timeout) / 2  # the other half is for the next heartbeat
+
+        stall_limits = current_fair_queue().stall_limits
+        stall_limits.append(max_stall)
+        try:
+            await driver.run()
+        finally:
+            stall_limits.remove(max_stall)
+            self._stop()
+
+    def _stop(self) -> None:
+        self._stopped.set()
+        if self.driver is not None:
+            self.driver.stop()
+            self.replies.close(GRPCError(Status.UNAVAILABLE, f"{self.node_id} has stopped"))
+            self._on_turn()
+
+    @checkpoint_failures
+    async def wait_stopped(self) -> None:
+        """Wait until the node has stopped, and raise the cause if it failed."""
+        driver = self._here()
+        await self._stopped.wait()
+        if driver.failure is not None:
+            raise driver.failure
+
+    async def wait_failed(self) -> None:
+        """Raise the error that stops the node, which need not have started yet. Return if it is closed instead."""
+        await self._stopped.wait()
+        if self.driver is not None:
+            await self.wait_stopped()
+
+    # --- application interface -------------------------------------------------------------------
+
+    async def propose(self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True) -> Applied:
+        """Replicate a command that changes no members, and return once it has been applied on this node."""
+        try:
+            if self._cannot_apply is not None:
+                raise ConfigurationError(self._cannot_apply)
+            driver = self._here()
+            if forward and self._forwarder is not None:
+                return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
+            return Applied(
+                *await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command)))
+            )
+        except Exception:
+            await failure_checkpoint()
+            raise
+
+    async def _settle(self, driver: Driver, limit: float, waiter: PendingRequest) -> tuple[int, Any]:
+        timer = driver.timers.add(driver.timers.now() + limit, waiter)
+        try:
+            await waiter.settle()
+        finally:
+            driver.timers.cancel(timer)
+            driver.forget(waiter)
+        # Check the waiter, not the clock: the result may have arrived in the same iteration as the timeout.
+        if not waiter.done:
+            raise OutcomeUnknown("the Raft proposal timed out; it may still be applied")
+        return waiter.index, waiter.take()
+
+    @checkpoint_failures
+    async def read_index(self, *, timeout: Timeout = None, forward: bool = True) -> int:
+        """Wait until the local state machine has applied everything committed before this call; return that index."""
+        driver = self.running()
+        if forward and self._forwarder is not None:
+            return await self._forwarder.read_index(self.config.limit(timeout))
+        _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
+        return int(index)
+
+    def is_leader(self) -> bool:
+        """Return whether this node believes it is the leader. ``read_index(forward=False)`` confirms it."""
+        return self.driver is not None and self.driver.is_leader
+
+    def get_leader(self) -> NodeId | None:
+        """Return the current leader, or None if none is known."""
+        if self.driver is None or self.driver.core.leader is None or self.driver.stopped:
+            return None
+        return NodeId.parse(self.driver.core.leader)
+
+    def last_leader(self) -> NodeId | None:
+        """Return the current leader, or on a learner or a removed node the last one of its term.
+
+        A removed node gets no heartbeats, but it still forwards the requests with which it hands over its work.
+        """
+        driver = self.driver
+        if driver is None or driver.stopped or driver.core.leader is not None:
+            return self.get_leader()
+        name = driver.core.last_leader()
+        return None if name is None else NodeId.parse(name)
+
+    def get_current_term(self) -> int:
+        """Return this node's current term."""
+        return self.started().core.term
+
+    def get_cluster_nodes(self) -> list[NodeId]:
+        """Return the voters of the latest membership in the log, sorted."""
+        return sorted(NodeId.parse(node) for node in self.started().core.log.membership.voters)
+
+    def status(self) -> CoreStatus:
+        """Return this node's role, term, log indexes and membership, and on a leader each follower's match index."""
+        driver = self.started()
+        return replace(driver.core.status(), applied=driver.applied)
+
+    def position(self) -> Position:
+        """Return the node's own progress, also before it has started."""
+        if self.driver is None:
+            return Position()
+        core = self.driver.core
+        return Position(
+            applied=min(self.driver.applied, core.log.stable),
+            has_leader=self.last_leader() is not None,
+            is_admitted=not core.newcomer,
+            is_learner=core.id in core.log.membership.learners,
+            can_commit=core.eligibility.possible(core.log.membership) and core.leader not in core.eligibility.logless,
+        )
+
+    def last_applied(self) -> EntryId | None:
+        """Return the last entry that the node has applied, and that is therefore committed; None if it is compacted."""
+        driver = self.started()
+        term = driver.core.log.term(driver.applied)
+        return None if term is None else EntryId(driver.applied, term)
+
+    async def take_snapshot(self) -> tuple[int, Iterable[bytes]]:
+        """Return the applied index and the state at it. Raises like ``wait_leader``, or as the state machine does."""
+        driver = self.running()
+        while not driver.can_snapshot():
+            await self.wait_until(driver.can_snapshot, None)
+        reader = driver.read_snapshot()
+        await reader.read_ahead()
+        return reader.index, reader
+
+    @property
+    def logless(self) -> frozenset[str]:
+        """Names of the members that persist no log, and so do not count towards a quorum."""
+        return self.started().core.eligibility.logless
+
+    @property
+    def catching_up(self) -> frozenset[str]:
+        """Names of the members that started with an empty log and do not count towards a quorum until they catch up."""
+        core = self.started().core
+        return core.eligibility.newcomers | ({core.id} if core.newcomer else set())
+
+    @checkpoint_failures
+    async def wait_leader(self, timeout: Timeout = None) -> NodeId:
+        """Wait until a leader is known and return it."""
+        driver = self.running()
+
+        def is_settled() -> bool:
+            if self.get_leader() is None:
+                return False
+            return not (driver.is_new_leader and self.position().can_commit)
+
+        try:
+            await self.wait_until(is_settled, timeout)
+        except OutcomeUnknown as error:
+            if self.get_leader() is None:
+                raise OutcomeUnknown(f"{error} to elect a leader: {self._election_remedy()}") from error.__cause__
+        leader = self.get_leader()
+        assert leader is not None
+        return leader
+
+    def _election_remedy(self) -> str:
+        """Return what to check when no leader is known."""
+        assert self._router is not None
+        voters = self.started().core.log.membership.voters
+        if not voters:
+            return f"{self.node_id} knows no members; list them in cluster_nodes, or call add_node() on the leader"
+        if str(self.node_id) not in self.started().core.log.membership.members and not self.started().core.newcomer:
+            return f"{self.node_id} has been removed; stop it, and empty its Raft log before you add it again"
+        if self.started().is_held_back:
+            return f"{self.node_id} is catching up and starts no election; start the nodes that have kept their logs"
+        if plain := _plain_names(voters, self.transport):
+            return f"{plain}, and empty the storage, which has kept these names"
+        if removed := awaited_former_voters(self.started().core):
+            return FORMER_VOTERS % (self.node_id, removed)
+        if missing := self._router.without_address(voters):
+            return f"the transport has no address for {', '.join(missing)}; {ADDRESS_REMEDY}"
+        low, high = self.config.election_timeout
+        return (
+            f"check that a majority of {', '.join(sorted(voters))} has started, and that each serves its RaftService "
+            f"at the address that the others have for it. An election starts after {low:g} to {high:g} seconds "
+            "(election_timeout)"
+        )
+
+    @checkpoint_failures
+    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: Timeout = None) -> None:
+        """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10)."""
+        driver = self.running()
+        self._require_messages("transfer leadership")
+        await self._wait_for_removals(timeout)
+        waiter = driver.transfer_leadership(None if target is None else str(target))
+        _, successor = await self._settle(driver, self.config.limit(timeout), waiter)
+        term = driver.core.term
+        await self.wait_until(lambda: driver.core.transferee is None or driver.core.term > term, timeout)
+        if driver.is_leader and driver.core.term == term:
+            raise ProposalDropped(f"leadership transfer to {successor} timed out")
+        if target is None:  # a draining server accepts no connection of the new leader, which its open calls need
+            with anyio.move_on_after(self.config.election_timeout[1]), suppress(RaftError):
+                await self.wait_leader(timeout=timeout)
+
+    @checkpoint_failures
+    async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
+        """Add a member and return the log index of the membership change."""
+        instance("node_id", node_id, NodeId, optional=False)
+        name = str(node_id)
+        driver = self.running()
+        assert self._router is not None
+        self._router.check_address(address)
+
+        def learner_step(now: Membership) -> Membership:
+            if name in now.voters:
+                raise ProposalDropped(f"cannot add {node_id} to the Raft cluster: it is already a voter")
+            return now.with_learner(name, address)
+
+        await self._wait_for_removals(timeout)
+        index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
+        if self.checks_members:
+            warn_of_unshared_addresses(driver.core, name, self.transport)
+        if learner:
+            return index
+        await self._wait_for_learner(driver, name, address, timeout)
+        return await self._change(
+            driver,
+            lambda now: now.with_voter(name, address),
+            NodeJoin(node_id, address),
+            timeout,
+        )
+
+    async def _wait_for_learner(self, driver: Driver, name: str, address: str, timeout: Timeout) -> None:
+        # A voter with an empty log raises the quorum but cannot help to reach it: with one of three nodes down, a
+        # fourth that is still catching up would block all commits.
+        eligibility = driver.core.eligibility
+        check = PromotionCheck(driver.core, name, self.config.election_timeout[0])
+        driver.in_next_turn(driver.core.begin_round)
+        try:
+            await self.wait_until(
+                lambda: not driver.is_leader or check.is_ready() or name in eligibility.logless, timeout
+            )
+        except OutcomeUnknown as error:
+            # A node that is only restoring delays no commit.
+            if not await self._still_keeps_pace(driver, check, timeout):
+                raise OutcomeUnknown(
+                    f"{error}: {name} has not caught up, and stays a learner. Check that it runs at {address} under "
+                    "this ID, and see this node's log. Call add_node() again, with a longer timeout for a large "
+                    "state; or call remove_node()"
+                ) from error.__cause__
+        if name in eligibility.logless:
+            raise ProposalDropped(f"{name} persists no log, so it cannot be a voter and stays a learner")
+
+    async def _still_keeps_pace(self, driver: Driver, check: PromotionCheck, timeout: Timeout) -> bool:
+        """Return whether a learner has the log and responds once more: it may have died, or restore in long steps."""
+        if not check.has_copied():
+            return False
+        check.expect_response()
+        driver.in_next_turn(driver.core.begin_round)
+        try:
+            await self.wait_until(lambda: not driver.is_leader or check.keeps_pace(), timeout)
+        except OutcomeUnknown:
+            return False
+        return True
+
+    @checkpoint_failures
+    async def move_node(self, node_id: NodeId, address: str, *, timeout: Timeout = None) -> int:
+        """Change a member's address and return the log index of the change. Raises like :meth:`add_node`."""
+        driver = self.running()
+        assert self._router is not None
+        self._router.check_address(address)
+        name = str(node_id)
+        await self._wait_for_removals(timeout)
+        return await self._change(driver, lambda now: now.moved(name, address), NodeJoin(node_id, address), timeout)
+
+    @checkpoint_failures
+    async def remove_node(self, node_id: NodeId, *, timeout: Timeout = None) -> int:
+        """Remove a member and return the log index of the change. A leader that removes itself then steps down."""
+        instance("node_id", node_id, NodeId, optional=False)
+        name = str(node_id)
+        driver = self.running()
+        self._require_messages("change the members")
+        check = RemovalCheck(driver.core, name)
+
+        def without(now: Membership) -> Membership:
+            if name not in now.members:
+                raise ProposalDropped(f"cannot remove {node_id}: it is not a member of the Raft cluster")
+            if (reason := check.objection()) is not None:  # again, because another removal may have come first
+                raise ProposalDropped(reason)
+            self._removal_checks.discard(check)
+            return now.without(name)
+
+        self._removal_checks.add(check)
+        try:
+            await self._wait_for_removals(timeout, own=check)
+            driver.in_next_turn(driver.core.begin_round)
+            try:
+                await self.wait_until(lambda: check.objection() is None, timeout)
+            except OutcomeUnknown:
+                if (reason := check.objection()) is not None:
+                    raise ProposalDropped(reason) from None
+            return await self._change(driver, without, NodeLeave(node_id), timeout)
+        finally:
+            self._removal_checks.discard(check)
+
+    async def _wait_for_removals(self, timeout: Timeout, *, own: RemovalCheck | None = None) -> None:
+        """Keep a call from overtaking the removals that wait for their check."""
+        if earlier := self._removal_checks - {own}:
+            with suppress(OutcomeUnknown):  # those are about to be refused
+                await self.wait_until(lambda: earlier.isdisjoint(self._removal_checks), timeout)
+
+    async def _change(
+        self,
+        driver: Driver,
+        change: Callable[[Membership], Membership],
+        command: RaftCommand,
+        timeout: Timeout,
+    ) -> int:
+        def target(now: Membership) -> Membership:
+            if not self.checks_members:  # an OrbitNode, which finds the founders in [peers]
+                return change(now)
+            return with_hints(change(now), now, self.transport)
+
+        self._require_messages("change the members")
+        # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
+        # node that is not the leader fails immediately.
+        await self.wait_until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
+        limit = self.config.limit(timeout)
+        index, _ = await self._settle(driver, limit, driver.change_membership(target, encode_command(command)))
+        return index
+
+    def _require_messages(self, operation: str) -> None:
+        if self._has_only_calls:
+            raise ConfigurationError(
+                f"{self.node_id} cannot {operation}: its Raft transport has only the three methods of Orbit-RS, which "
+                "cannot carry that; use a transport with run() and send(), such as GrpcRaftTransport"
+            )
+
+    # --- interface to the transport and the service ----------------------------------------------
+
+    def receive(self, message: Message) -> None:
+        """Queue a message from another node. Called by the transport."""
+        if self.driver is not None:
+            self.driver.receive(message)
+
+    def receive_forwarded(self, request: ForwardRequest, reply: Reply) -> None:
+        """Queue a forwarded request from an authenticated node."""
+        if self._forward_intake is None:  # created on first use, because it runs after every turn
+            self._forward_intake = ForwardIntake(self.started())
+        self._forward_intake.receive(request, reply)
+
+    def unreachable(self, node: str) -> None:
+        """Report that messages to ``node`` were lost. Called by the transport."""
+        if self.driver is not None:
+            self.driver.report_unreachable(node)
+
+    def snapshot_travels(self, node: str) -> None:
+        """Report that a snapshot is still being sent to ``node``. Called by the transport."""
+        if self.driver is not None:
+            self.driver.core.report_snapshot(node)
+
+    @checkpoint_failures
+    async def ask(self, message: Any, *, size: int = 0) -> Message:
+        """Process a Raft request that another node sent as a unary RPC, and return this node's response."""
+        if self.driver is None or self.driver.stopped:
+            raise GRPCError(Status.UNAVAILABLE, f"Raft node {self.node_id} is not running")
+        if self._has_only_calls and isinstance(message, VoteRequest | AppendEntriesRequest) and not message.context:
+            message = completed_request(message, self.driver.core)
+        return await self.replies.ask(message, self.driver.receive, size=size)
+
+    def _on_turn(self) -> None:
+        """After each driver iteration, publish state changes and wake callers whose condition now holds."""
+        driver = self.driver
+        if driver is None:
+            return
+        assert self._router is not None
+        self._notifications.look(driver, self._router)
+        if self._forward_intake is not None:
+            self._forward_intake.after_turn()
+        if self._forwarder is not None:
+            self._forwarder.poll()
+        if self._member_check is not None and not driver.stopped and self._member_check.run_if_due():
+            self._member_check = None
+        if self._conditions.waiting:
+            try:
+                driver.check_running()
+            except RaftError as error:
+                self._conditions.check(error)
+            else:
+                self._conditions.check(None)
+
+    async def wait_until(self, condition: Callable[[], bool], timeout: Timeout) -> None:
+        """Wait for a condition that is checked after each turn of the driver. Raises like :meth:`wait_leader`."""
+        self.running()
+        await self._conditions.until(condition, self.config.limit(timeout))
+
+    def started(self) -> Driver:
+        """Return the driver. Raises :class:`ConfigurationError` before the start."""
+        if self.driver is None:
+            raise ConfigurationError("the Raft node was not started: await consensus.start(transport) first")
+        return self.driver
+
+    def _here(self) -> Driver:
+        """Return the driver. Raises if called from another event loop, where waiting would hang."""
+        driver = self.started()
+        self._tasks.check_home()
+        return driver
+
+    def running(self) -> Driver:
+        """Return the driver. Raises unless the node is running."""
+        driver = self._here()
+        driver.check_running()
+        return driver
+
+    def __repr__(self) -> str:
+        what = "not started" if self.driver is None else repr(self.driver.core)
+        return f"<RaftNode {self.node_id}: {what}>"

@@ -1,0 +1,173 @@
+"""The interfaces that a Raft application implements: state machines and event handlers."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, runtime_checkable
+
+from orbit_net._base.contracts import Method, implements
+from orbit_net._base.public import set_module
+from orbit_net._transports.raft.commands import UserCommand
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit_net._transports.raft.commands import RaftCommand
+    from orbit_net.model import NodeId
+
+_log: Final = logging.getLogger("orbit_net.raft")
+
+
+@set_module("orbit_net.raft")
+class StateMachine(Protocol):
+    """The replicated state. Every node applies the same commands in the same order.
+
+    The methods are plain ``def``, not ``async def``. They run on the event loop, so they must not block. They must be
+    deterministic.
+    """
+
+    def apply(self, index: int, command: RaftCommand, /) -> Any:
+        """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
+
+        A node without that proposer logs the exception as a warning, unless it is a ``GRPCError``.
+        :class:`~orbit_net.errors.StateMachineFailed` is not a result: it stops this node before the command.
+
+        A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
+        :class:`RaftError`.
+        """
+        ...
+
+    def snapshot(self) -> bytes:
+        """Return the whole state as bytes. If this raises, the error is logged and no snapshot is taken."""
+        ...
+
+    def restore(self, data: bytes, /) -> None:
+        """Replace the whole state with a snapshot. If this raises, the node stops, because its state is unknown."""
+        ...
+
+
+@set_module("orbit_net.raft")
+@runtime_checkable
+class IncrementalStateMachine(Protocol):
+    """A state machine that takes and restores snapshots in steps, for state too large to copy in one.
+
+    The node processes messages between steps. :class:`~orbit_net.raft.CopyOnWriteDict` provides a consistent view while
+    commands are applied. Exceptions are handled as for a :class:`StateMachine`.
+    """
+
+    def apply(self, index: int, command: RaftCommand, /) -> Any:
+        """Apply a committed Raft command. The return value or exception goes to the caller that proposed it."""
+        ...
+
+    def snapshot_pieces(self) -> Iterator[bytes]:
+        """Return the current state in chunks of about 1 MB.
+
+        Freeze the state before returning, or in a generator before the first ``yield``, because commands are applied
+        during the iteration. They wait only for the first 0.5 s and 64 MiB of a generator.
+        """
+        ...
+
+    def restore_pieces(self, pieces: Iterator[bytes], /) -> Iterator[None]:
+        """Replace the whole state, yielding between steps. No command is applied meanwhile.
+
+        The chunks have the snapshot's bytes in order, but not necessarily its original chunk boundaries.
+        """
+        ...
+
+
+AnyStateMachine: TypeAlias = StateMachine | IncrementalStateMachine
+
+
+_METHODS: Final = (
+    Method("apply", ("index", "command")),
+    # A log that stays short needs no snapshot.
+    Method("snapshot", is_required=False),
+    Method("restore", ("data",), is_required=False),
+)
+
+
+def check_state_machine(machine: object) -> None:
+    """Raise :class:`ConfigurationError` if it is certain that ``machine`` could not apply commands."""
+    methods = _METHODS[:1] if is_incremental(machine) else _METHODS
+    implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
+
+
+def why_unusable(machine: object) -> str | None:
+    """Return why ``machine`` could not apply commands, if that is certain, and log it.
+
+    It is not an error yet: a cluster that only elects a leader never needs ``apply``.
+    """
+    try:
+        check_state_machine(machine)
+    except ConfigurationError as error:
+        _log.warning("this Raft node will reject every proposal: %s", error)
+        return str(error)
+    return None
+
+
+def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:
+    """Return whether snapshots of ``machine`` are taken and restored in pieces.
+
+    If it inherits both forms, a subclass that overrides only ``snapshot`` or ``restore`` has those called.
+    """
+    if not isinstance(machine, IncrementalStateMachine):
+        return False
+    classes = type(machine).__mro__
+    for index, cls in enumerate(classes):
+        if vars(cls).keys() & {"snapshot_pieces", "restore_pieces"}:
+            overridden = any(vars(each).keys() & {"snapshot", "restore"} for each in classes[:index])
+            return not (overridden and hasattr(cls, "snapshot") and hasattr(cls, "restore"))
+    return True
+
+
+class NoStateMachine:
+    """An empty state machine, for a cluster that needs only leader election. It warns once if it discards state."""
+
+    def __init__(self) -> None:
+        self._has_commands = False
+        self._has_warned = False
+
+    def apply(self, index: int, command: RaftCommand) -> None:
+        """Do nothing. The command stays in the log until the next snapshot."""
+        self._has_commands = self._has_commands or isinstance(command, UserCommand)
+
+    def snapshot(self) -> bytes:
+        """Return nothing."""
+        if self._has_commands:
+            self._warn("the commands that it compacts")
+        return b""
+
+    def restore(self, data: bytes) -> None:
+        """Do nothing."""
+        if data:
+            self._warn("the state in its snapshot")
+
+    def _warn(self, lost: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning("this Raft node has no state machine, so it discards %s: pass state_machine=", lost)
+
+
+@set_module("orbit_net.raft")
+class RaftEventHandler:
+    """Base class for callbacks on leader and term changes. Override the methods that you need.
+
+    Callbacks run in order on one separate task. They may wait, but later events wait with them, so start a long job in
+    a task of its own. Up to 256 events queue meanwhile. Exceptions are logged and otherwise ignored.
+    """
+
+    async def on_leader_elected(self, leader: NodeId, term: int) -> None:
+        """Called when a leader becomes known, whether it is this node or another.
+
+        If it is this node, its state machine has applied every write that was acknowledged before the election.
+        """
+
+    async def on_leader_lost(self, leader: NodeId, term: int) -> None:
+        """Called when ``leader`` has stepped down or is no longer in contact.
+
+        If it is this node, that includes a node that fails or closes. Closing waits up to 5 s for this call.
+        """
+
+    async def on_term_changed(self, term: int) -> None:
+        """Called when this node enters a new term."""

@@ -1,0 +1,746 @@
+"""The multiplexed, reconnecting gRPC stream of actor invocations to one peer node (a *link*), with backpressure."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter, OrderedDict, deque
+from dataclasses import replace
+from itertools import count
+from math import inf
+from random import Random
+from typing import TYPE_CHECKING, Any, Self
+
+import anyio
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.failing_loops import failure_checkpoint
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import Signal, TaskOwner
+from orbit_net._base.log.rate_limit import LogRateLimiter
+from orbit_net._base.validation import Timeout, timeout_of
+from orbit_net._rpc.client.interceptors import contained
+from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
+from orbit_net._rpc.http2.keepalive import PacedKeepalive
+from orbit_net._transports.common.auth.cluster_security import presented
+from orbit_net._transports.streams.handshake import DRAINED, STAYS, Handshake, UnidentifiedPeers
+from orbit_net._transports.streams.pending_invocation import (
+    AwaitedInvocation,
+    PendingInvocation,
+    RelayedInvocation,
+    oversize,
+)
+from orbit_net._transports.streams.reply_to import LINK_FULL, UNDRAINED
+from orbit_net._transports.streams.settings import LinkSettings, secured
+from orbit_net._transports.streams.wire_message import WireMessage, writer_for
+from orbit_net.client import Channel, ChannelSettings
+from orbit_net.errors import (
+    ConfigurationError,
+    ConnectError,
+    ConnectionLost,
+    EncodeError,
+    OrbitError,
+    OrbitTimeout,
+    Overloaded,
+    RpcError,
+)
+from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
+from orbit_net.net import Timers
+from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from anyio.abc import ByteStream
+
+    from orbit_net._transports.streams.call_order import Forwarding, Place
+    from orbit_net._transports.streams.reply_to import ReplyTo
+    from orbit_net.client import ClientStream, OutgoingCall, TlsConfig
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.model import Content, NodeId, Target
+    from orbit_net.net import Credentials, Peer
+    from orbit_net.proto.orbit.shared import MessageProto
+    from orbit_net.security import ClusterSecurity
+
+_log = logging.getLogger("orbit_net.messaging")
+
+
+class LinkStream:
+    """The send and receive loops of one stream of a link.
+
+    ``work`` is set when there is something to send.
+    """
+
+    def __init__(
+        self,
+        peer: str,
+        in_flight: InFlight,
+        admission: AdmissionQueue,
+        handshake: Handshake,
+        work: Signal,
+    ) -> None:
+        self._peer = peer
+        self._in_flight = in_flight
+        self._admission = admission
+        self._handshake = handshake
+        self._work = work
+
+    async def carry(self, stream: ClientStream[MessageProto, MessageProto]) -> OrbitError:
+        """Send and receive until the stream ends, and return the reason."""
+        write = writer_for(stream)
+        stream.batch_writes = True
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._send, stream, write)
+            reason = await self._receive(stream)
+            tasks.cancel_scope.cancel()
+        return reason
+
+    async def _send(self, stream: ClientStream[Any, Any], write: Callable[[WireMessage], Any]) -> None:
+        now = current_backend().clock
+        try:
+            while True:
+                while self._in_flight.forsaken:
+                    number = self._in_flight.forsaken.popleft()
+                    if not self._handshake.unidentified:
+                        await stream.send_message(write(WireMessage.withdrawal(number)))
+                pending = self._in_flight.take()
+                if pending is None:
+                    await self._work.wait()
+                    continue
+                try:
+                    await stream.send_message(write(pending.wire(now(), unidentified=self._handshake.unidentified)))
+                except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
+                    self._in_flight.answered(pending.message.message_id)
+                    pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))
+                if self._admission.waiting:
+                    self._admission.advance()
+        except OrbitError:
+            return  # the receive loop gets the same error
+
+    async def _receive(self, stream: ClientStream[Any, Any]) -> OrbitError:
+        try:
+            while True:
+                received = await stream.recv_message()
+                if received is None:
+                    return ConnectionLost(f"{self._peer} ended the stream")
+                pending = self._in_flight.answered(received.message_id)
+                if pending is None:
+                    self._handshake.late(received)
+                    continue  # a late handshake, or a response after its timeout
+                pending.read(received, self._peer)
+                if self._in_flight.closed and not self._in_flight:
+                    return ConnectionLost(f"{self._peer} has shut down")
+                if self._admission.waiting:
+                    self._admission.advance()
+        except OrbitError as error:
+            return error
+
+    def __repr__(self) -> str:
+        return f"<LinkStream to {self._peer}>"
+
+
+# The states of a request. It ends exactly once, and then nothing of it is retained.
+#
+#     add ──▶ queued ──take──▶ in flight ──answered──▶ done
+#               ▲                  │ lost, idempotent: attempts + 1
+#               └──────────────────┤
+#                                  └ lost, not idempotent ──▶ failed
+
+
+class InFlight:
+    """The requests of one link: at most ``limit``, and ``queue_limit`` queued bytes unless a single one is larger.
+
+    Invariants: a request is either queued or in flight, and ``queued_size`` is the sum of the queued sizes.
+    """
+
+    __slots__ = ("_flying", "_limit", "_queue", "_queue_limit", "_tries", "closed", "forsaken", "queued_size")
+
+    def __init__(self, limit: int, queue_limit: int, tries: int) -> None:
+        self._limit = limit
+        self._queue_limit = queue_limit
+        self._tries = tries
+        self._queue: OrderedDict[int, PendingInvocation] = OrderedDict()
+        self._flying: dict[int, PendingInvocation] = {}
+        self.queued_size = 0
+        self.closed = False
+        """Whether the link accepts no further requests."""
+        self.forsaken: deque[int] = deque()
+        """IDs of sent requests whose callers were cancelled. The peer must be notified."""
+
+    def __len__(self) -> int:
+        return len(self._queue) + len(self._flying)
+
+    @property
+    def queued(self) -> int:
+        """The number of requests that wait to be sent."""
+        return len(self._queue)
+
+    def latest_deadline(self) -> float:
+        """Return the latest deadline of the requests in flight."""
+        return max((pending.until for pending in self._flying.values()), default=-inf)
+
+    def has_room(self, size: int) -> bool:
+        """Return whether a request of ``size`` bytes fits."""
+        # A request above the byte limit is admitted to an empty queue, or it would wait for ever.
+        return len(self) < self._limit and (not self._queue or self.queued_size + size <= self._queue_limit)
+
+    def add(self, pending: PendingInvocation) -> None:
+        """Queue a request under its message ID."""
+        self._queue[pending.message.message_id] = pending
+        self.queued_size += pending.size
+
+    def take(self) -> PendingInvocation | None:
+        """Return the next request to send, and mark it as in flight."""
+        if not self._queue:
+            return None
+        number, pending = self._queue.popitem(last=False)
+        self.queued_size -= pending.size
+        self._flying[number] = pending
+        return pending
+
+    def answered(self, number: int) -> PendingInvocation | None:
+        """Remove and return the in-flight request with this ID, or return None."""
+        return self._flying.pop(number, None)
+
+    def withdraw(self, number: int) -> bool:
+        """Remove an abandoned request, and return whether it was never sent."""
+        pending = self._queue.pop(number, None)
+        if pending is not None:
+            self.queued_size -= pending.size
+            return True
+        pending = self._flying.pop(number, None)
+        if pending is not None and not pending.over:
+            self.forsaken.append(number)
+        return False
+
+    def lost(self) -> list[PendingInvocation]:
+        """Handle a lost connection, and return the requests that fail with an unknown outcome.
+
+        Idempotent ones with attempts left return to the front of the queue, in order.
+        """
+        self.forsaken.clear()
+        failed = []
+        again: list[PendingInvocation] = []
+        for pending in self._flying.values():
+            # The method may have run, so only an idempotent one is resent.
+            if pending.idempotent and pending.message.attempts + 1 < self._tries:
+                pending.again()
+                again.append(pending)
+            else:
+                failed.append(pending)
+        self._flying.clear()
+        # They are older than everything in the queue.
+        for pending in reversed(again):
+            number = pending.message.message_id
+            self._queue[number] = pending
+            self._queue.move_to_end(number, last=False)
+            self.queued_size += pending.size
+        return failed
+
+    def unsent(self) -> list[PendingInvocation]:
+        """Remove and return all queued requests, marked as never sent."""
+        found = list(self._queue.values())
+        for pending in found:
+            pending.submitted = False
+        self._queue.clear()
+        self.queued_size = 0
+        return found
+
+    def unread(self) -> list[PendingInvocation]:
+        """Remove and return all requests in flight, after the peer has confirmed that it did not read them."""
+        self.forsaken.clear()
+        found = list(self._flying.values())
+        self._flying.clear()
+        return found
+
+
+class AdmissionQueue:
+    """A FIFO queue of requests that wait for capacity on a link. A large request at the front is not overtaken.
+
+    It submits them itself. If it woke their tasks to do so, others could run first.
+    """
+
+    __slots__ = ("_has_room", "_submit", "waiting")
+
+    def __init__(self, has_room: Callable[[int], bool], submit: Callable[[PendingInvocation], None]) -> None:
+        self._has_room = has_room
+        self._submit = submit
+        self.waiting: OrderedDict[PendingInvocation, None] = OrderedDict()
+        """Usually empty."""
+
+    def advance(self) -> None:
+        """Submit the first requests, as far as they fit."""
+        while self.waiting:
+            pending = next(iter(self.waiting))
+            if not (pending.over or self._has_room(pending.size)):
+                return
+            del self.waiting[pending]
+            if not pending.over:
+                self._submit(pending)
+
+    def reject(self, reason: OrbitError) -> None:
+        """Fail all waiting requests as undelivered."""
+        while self.waiting:
+            pending, _ = self.waiting.popitem(last=False)
+            pending.undelivered(reason)
+
+
+class Link(Openable):
+    """A stream of actor invocations to one peer node, with many in flight and responses in any order.
+
+    The stream opens on the first request. If it is lost, unsent requests wait for the next connection. Sent ones are
+    resent if they are idempotent, and otherwise fail with :class:`ConnectionLost`, since they may have run. If
+    connecting fails, all waiting requests fail with :class:`ConnectError`, and the next attempt follows a backoff.
+
+    Use it with ``async with``, or run :meth:`run` in a task. Closing fails the pending requests.
+
+    Args:
+        source: This node's ID.
+        peer: The expected node, or None to accept any.
+        target: The peer's channel target.
+        settings: Timeouts and limits.
+        tls: TLS settings, as for :class:`Channel`.
+        interceptors: Client interceptors, as for :class:`Channel`.
+        connector: Opens a byte stream, instead of a socket.
+        random: Source of the backoff jitter.
+        timers: A timer heap shared with other links.
+        on_drained: Called when the peer ends the stream because it is shutting down.
+        strangers: A cache, shared with other links, of the peers that do not answer the request for their node ID.
+        security: Authenticates both nodes, and has its own TLS settings.
+    """
+
+    settings: LinkSettings
+
+    def __init__(
+        self,
+        source: NodeId,
+        peer: NodeId | None,
+        target: str,
+        *,
+        settings: LinkSettings | None = None,
+        tls: TlsConfig | Credentials | None = None,
+        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        connector: Callable[[], Awaitable[ByteStream]] | None = None,
+        random: Random | None = None,
+        timers: Timers | None = None,
+        on_drained: Callable[[], None] | None = None,
+        strangers: UnidentifiedPeers | None = None,
+        security: ClusterSecurity | None = None,
+    ) -> None:
+        self.source = source
+        self.peer = peer
+        self.target = target
+        self.settings, tls = secured(settings or LinkSettings(), tls, security, source)
+        self._security = security
+        known = UnidentifiedPeers() if strangers is None else strangers
+        self._handshake = Handshake(source, peer, target, self.settings, known)
+        self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors, "connector": connector}
+        self._hosts = KnownHosts()
+        self._on_drained = on_drained
+        self._random = random or Random()
+        self._numbers = count(1)
+        self._in_flight: InFlight = InFlight(
+            self.settings.max_pending, self.settings.max_queued, self.settings.max_attempts
+        )
+        self._own_timers = timers is None
+        self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
+        self._admission = AdmissionQueue(self._in_flight.has_room, self._submit)
+        self._work = Signal()
+        self._stream_loops = LinkStream(self._name, self._in_flight, self._admission, self._handshake, self._work)
+        self._tasks = TaskOwner("a link")
+        self._scope: anyio.CancelScope | None = None
+        self._open = False
+        self._peer_stays = False
+        self._reason = ""
+        self._rejection: Status | None = None
+        self._relayed: Counter[str] = Counter()
+        self._gate = LogRateLimiter.for_connections()
+        self.connections = 0
+        """The number of streams opened so far."""
+
+    # --- lifecycle -------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Start the task that runs the stream of actor invocations. It connects to the peer on the first request."""
+        await self._tasks.open()
+        self._tasks.start_soon(self.run)
+        return self
+
+    async def aclose(self) -> None:
+        """Fail the pending actor invocations and close the stream to the peer node."""
+        self.close()
+        await self._tasks.close()
+
+    def close(self) -> None:
+        """Fail the pending actor invocations to the peer node, and accept no more. Does not wait."""
+        if self._tasks.hand_over(self.close):
+            return
+        self._end_all()
+        if self._scope is not None:
+            self._scope.cancel()
+
+    def retire(self) -> None:
+        """Close the stream of actor invocations to a peer node that has stopped. Does not wait.
+
+        Invocations that were not sent yet fail immediately. For those already sent, the stream stays open until their
+        responses arrive, for at most ``LinkSettings.connect_timeout``.
+        """
+        self._retire(ConnectionLost(f"{self._name} has stopped"))
+
+    def _retire(self, reason: OrbitError) -> None:
+        # The directory's notification can overtake the peer's last responses.
+        self._take_no_more(reason)
+        if self._in_flight and self._open and self._scope is not None:
+            self._scope.deadline = anyio.current_time() + self.settings.connect_timeout
+        else:
+            self.close()
+
+    def _take_no_more(self, reason: OrbitError) -> None:
+        self._in_flight.closed = True
+        self._fail_unsent(reason)
+        self._admission.reject(reason)
+
+    def _fail_unsent(self, reason: OrbitError) -> None:
+        for pending in self._in_flight.unsent():
+            pending.undelivered(reason)
+
+    def _end_all(self) -> None:
+        reason = ConnectionLost(f"the link to {self._name} was closed")
+        self._take_no_more(reason)
+        for pending in self._in_flight.unread():
+            pending.lost(reason)
+
+    async def run(self) -> None:
+        """Run the stream of actor invocations to the peer node until it is closed. Raises only on cancellation."""
+        try:
+            with anyio.CancelScope() as self._scope:
+                if self._in_flight.closed:
+                    return
+                async with anyio.create_task_group() as tasks:
+                    if self._own_timers:
+                        tasks.start_soon(self._timers.run)
+                    await self._connect_until_closed()
+                    tasks.cancel_scope.cancel()
+        finally:
+            self._end_all()
+
+    async def _connect_until_closed(self) -> None:
+        failures = 0
+        while True:
+            while not self._in_flight.queued:
+                await self._work.wait()
+            before = self.connections
+            reason, drained = await self._one_connection()
+            self._open = False
+            if self.connections > before:
+                failures = 0
+                self._gate.reset()
+                self._settle(reason, drained=drained)
+            else:
+                failures += 1
+                self._reason = str(reason)
+                level, extra = self._gate.level(anyio.current_time()), {"node": str(self.source), "peer": self._name}
+                _log.log(level, "failed to connect to %s, retrying: %s", self._name, reason, extra=extra)
+                # Fail them all now: the callers have their own backoff, and may find another node.
+                self._fail_unsent(reason)
+            if self._in_flight.closed:
+                return
+            self._admission.advance()
+            # Reconnect immediately after an established stream ends; back off only if connecting failed.
+            if failures:
+                await anyio.sleep(self.settings.backoff.delay(failures, self._random))
+
+    def _settle(self, reason: OrbitError, *, drained: bool) -> None:
+        _log.debug("the actor invocation stream to %s ended: %s", self._name, reason)
+        # A draining peer confirms by a trailer that it never read the unanswered requests. Otherwise their outcome is
+        # unknown.
+        if drained:
+            if self._on_drained is not None and not (self._in_flight.closed or self._peer_stays):
+                self._on_drained()
+            for pending in self._in_flight.unread():
+                pending.undelivered(reason)
+        else:
+            for pending in self._in_flight.lost():
+                pending.lost(reason)
+
+    # --- one connection --------------------------------------------------------------------------
+
+    async def _one_connection(self) -> tuple[OrbitError, bool]:
+        """Run one connection, and return why it ended and whether the peer drained it."""
+        end: tuple[OrbitError, bool] = ConnectError(f"no link to {self._name}"), False
+        self._rejection = None
+        with anyio.CancelScope() as scope:
+            try:
+                async with Channel(self.target, settings=self._channel_settings(), **self._options) as channel:
+                    channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
+                    end = await self._one_stream(channel)
+                    scope.cancel()  # a peer that does not read must not delay the next connection
+            except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
+                end = contained(error, self._name, _log), False
+        return end
+
+    def _channel_settings(self) -> ChannelSettings:
+        """Return settings under which an actor that holds its node's event loop keeps its callers' whole timeout."""
+        settings = self.settings.channel_settings()
+        assert isinstance(settings.keepalive, PacedKeepalive)
+        return replace(settings, keepalive=replace(settings.keepalive, awaited_until=self._in_flight.latest_deadline))
+
+    async def _one_stream(self, channel: Channel) -> tuple[OrbitError, bool]:
+        timeout = self.settings.connect_timeout
+        try:
+            async with ConnectionServiceStub(channel).open_stream() as stream:
+                with anyio.move_on_after(timeout):
+                    await self._handshake.greet(stream)
+                    self._open = True
+                if not self._open:
+                    return ConnectError(f"the handshake with {self._name} timed out after {timeout:g} s"), False
+                if not self._is_certain(stream.peer):
+                    assert stream.peer is not None
+                    mismatch = f"the certificate of {stream.peer} does not identify {self.peer}"
+                    return ConnectError(mismatch + presented(self._security, stream.peer)), False
+                self.connections += 1
+                reason = await self._stream_loops.carry(stream)
+                trailers = stream.trailing_metadata
+                self._peer_stays = trailers is not None and STAYS in trailers
+                is_drained = trailers is not None and trailers.get(DRAINED) == "drained"
+                if is_drained and isinstance(reason, RpcError):  # without a handshake, a drain may end with an error
+                    reason = ConnectionLost(f"{self._name} ended the stream")
+                return reason, is_drained
+        except ConnectError as error:
+            return error, False
+        except OrbitError as error:
+            if isinstance(error, RpcError):
+                self._rejection = error.status
+            return ConnectError(f"no link to {self._name}: {error}"), False
+
+    def _is_certain(self, server: Peer | None) -> bool:
+        security, peer = self._security, self.peer
+        return security is None or peer is None or server is None or security.accepts(server, peer)
+
+    # --- requests --------------------------------------------------------------------------------
+
+    async def ask(
+        self,
+        content: Content,
+        *,
+        until: float,
+        idempotent: bool = False,
+        target: Target | None = None,
+        attempts: int = 0,
+        lease: int = 0,
+    ) -> AwaitedInvocation:
+        """Send a request, such as an actor invocation, to the peer node and wait for the outcome.
+
+        Returns an object that holds the response or the error.
+
+        Callers wait in FIFO order while the limits on pending requests are reached. If the caller is cancelled, the
+        peer is notified, but a method that has started still finishes.
+
+        Args:
+            content: The request.
+            until: The deadline, on the event loop's clock.
+            idempotent: Resend it if the connection is lost.
+            target: The destination; by default the peer.
+            attempts: The count of earlier deliveries.
+            lease: The ID of the target node's membership lease, or 0 if it is unknown.
+        """
+        if self._own_timers:
+            self._tasks.check_home()
+        pending = self._request(content, until, target, attempts, lease, idempotent=idempotent)
+        # Only a standalone link can be used before it runs; a pool starts its links as it creates them.
+        if self._own_timers and self._scope is None and not (self._tasks.opened or self._in_flight.closed):
+            pending.undelivered(ConfigurationError("the link is not running: use it inside 'async with'"))
+            await failure_checkpoint()
+            return pending
+        refusal = oversize(content, self.settings.max_message)
+        if refusal is not None:
+            pending.undelivered(refusal)
+            await failure_checkpoint()
+            return pending
+        self._start(pending)
+        try:
+            await pending.event.wait()
+        finally:
+            self._finish(pending)
+        if pending.error is not None:
+            await failure_checkpoint()
+        return pending
+
+    def _request(
+        self, content: Content, until: float, target: Target | None, attempts: int, lease: int, *, idempotent: bool
+    ) -> AwaitedInvocation:
+        """Return a numbered request."""
+        message = self._message(content, target, attempts)
+        pending = AwaitedInvocation(message, self._timers.new_wakeup(), idempotent=idempotent, until=until)
+        pending.lease = lease
+        return pending
+
+    def _start(self, pending: AwaitedInvocation) -> None:
+        """Queue a request behind all earlier ones. Never blocks."""
+        pending.timer = self._timers.add(pending.until, pending)
+        # Queue behind waiting callers even if this request fits, so that small requests cannot starve a large one.
+        is_full = self._admission.waiting or not self._in_flight.has_room(pending.size)
+        if is_full and not self._in_flight.closed:
+            self._admission.waiting[pending] = None
+        else:
+            self._submit(pending)
+
+    def _finish(self, pending: AwaitedInvocation) -> None:
+        """Release a started request after its response, its timeout or the cancellation of its caller."""
+        self._timers.cancel(pending.timer)
+        queued = self._in_flight.withdraw(pending.message.message_id)
+        if self._in_flight.forsaken:
+            self._work.set()
+        # A request that never left this node is safe to retry, and its timeout reports why it was not sent.
+        if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
+            pending.reached = False
+            sent = "sent again" if pending.repeated else "sent"
+            wait = "the link is full" if self._open else f"still connecting to {self._name}"
+            pending.error = OrbitTimeout(
+                f"timed out before the invocation was {sent}; the last error: {self._reason or wait}"
+            )
+        if self._admission.waiting:
+            self._admission.waiting.pop(pending, None)
+            self._admission.advance()
+
+    def relay(
+        self,
+        content: Content,
+        reply_to: ReplyTo,
+        *,
+        until: float,
+        target: Target | None,
+        attempts: int,
+        lease: int = 0,
+    ) -> None:
+        """Forward another node's actor invocation to the peer. Never blocks: it is rejected if the queue is full.
+
+        Args:
+            content: The request.
+            reply_to: Receives the response.
+            until: The deadline, on the event loop's clock.
+            target: The destination; None for the peer.
+            attempts: The count of earlier deliveries.
+            lease: The ID of the target node's membership lease, or 0 if it is unknown.
+        """
+        self._forward(RelayedInvocation(self._message(content, target, attempts), reply_to, until, self._forget), lease)
+
+    def _forward(self, pending: RelayedInvocation, lease: int) -> None:
+        """Queue a relayed request, or reject it if the link is full."""
+        pending.lease = lease
+        # Waiting would block the session's reader, and so all of that node's requests. The sender retries instead.
+        greedy = self._is_greedy(pending.client)
+        if greedy or self._admission.waiting or not self._in_flight.has_room(pending.size):
+            pending.undelivered(Overloaded(f"{LINK_FULL}{self._name} is full ({len(self._in_flight)} requests)"))
+            return
+        pending.timer = self._timers.add(pending.until, pending)
+        self._submit(pending)
+
+    def _is_greedy(self, client: str | None) -> bool:
+        """Count a forwarded request of a client, and return whether that client now holds more than is still free."""
+        if client is None:
+            return False
+        self._relayed[client] += 1
+        return self._relayed[client] > self.settings.max_pending - len(self._in_flight)
+
+    def _forget(self, pending: RelayedInvocation) -> None:
+        """Remove a finished forwarded request from the queue and the timers."""
+        if pending.client is not None:
+            self._relayed[pending.client] -= 1
+            if not self._relayed[pending.client]:
+                del self._relayed[pending.client]
+        self._in_flight.withdraw(pending.message.message_id)
+        if self._in_flight.forsaken:
+            self._work.set()
+        if pending.timer is not None:
+            self._timers.cancel(pending.timer)
+
+    async def info(self, *, timeout: Timeout = None) -> NodeId:
+        """Request the peer's node ID over the stream. Raises :class:`OrbitTimeout` or :class:`NetworkError`."""
+        until = anyio.current_time() + (self.settings.timeout if timeout is None else timeout_of(timeout))
+        answer = await self.ask(InfoRequest(), until=until, idempotent=True)
+        if isinstance(answer.content, InfoResponse):
+            return answer.content.node_id
+        error, answer.error = answer.error, None  # avoid a reference cycle through the traceback
+        try:
+            raise error or ConnectionLost(f"{self._name} did not identify itself")
+        finally:
+            del error
+
+    def _message(self, content: Content, target: Target | None, attempts: int) -> Message:
+        if target is None and self.peer is not None:
+            target = Unicast(self.peer)
+        return Message(next(self._numbers), content, self.source, target, attempts)
+
+    def _submit(self, pending: PendingInvocation) -> None:
+        if self._in_flight.closed:
+            pending.undelivered(ConnectionLost(f"the link to {self._name} was closed"))
+            return
+        pending.submitted = True
+        self._in_flight.add(pending)
+        self._work.set()
+
+    @property
+    def _name(self) -> str:
+        return str(self.peer or self.target)
+
+    def __repr__(self) -> str:
+        requests = self._in_flight
+        queued, sent = requests.queued, len(requests) - requests.queued
+        state = ("ending" if requests else "closed") if requests.closed else "open" if self._open else "down"
+        return f"<Link to {self._name} {state}, {queued} queued, {sent} in flight>"
+
+
+class NodeLink(Link):
+    """A link of a node or cluster client, whose callers retry in order; see :mod:`call_order`.
+
+    It offers the steps of :meth:`ask` separately, so that one task can send the requests of many.
+    When it fails a request, it fails all later ones too: on the next connection they would overtake its retry.
+    """
+
+    def start(
+        self, place: Place, content: Content, until: float, target: Target | None, lease: int, *, idempotent: bool
+    ) -> None:
+        """Send a request as the current attempt of ``place``. Never blocks. :meth:`finish` must follow."""
+        assert place.line is not None
+        pending = self._request(content, until, target, place.line.attempts, lease, idempotent=idempotent)
+        pending.place = place
+        place.pending = pending
+        self._start(pending)
+
+    def finish(self, pending: AwaitedInvocation) -> None:
+        """Release a request after its outcome, or after the cancellation of its caller."""
+        self._finish(pending)
+
+    def forward(self, forwarding: Forwarding) -> None:
+        """Forward an invocation like :meth:`relay`, and report its outcome to its trail."""
+        invocation, reply_to, until, target, attempts, lease, trail = forwarding
+        pending = RelayedInvocation(self._message(invocation, target, attempts), reply_to, until, self._forget)
+        if trail is not None:
+            pending.on_end = trail.note_response
+        self._forward(pending, lease)
+
+    @property
+    def needs_token(self) -> bool:
+        """Whether the peer has never accepted this link, and demands a token that nothing here could supply.
+
+        With any credentials, the next attempt may succeed, as during a rotation. So may one of a link that has worked
+        before, since a proxy may add the token.
+        """
+        has_credentials = self._options["interceptors"] or self.settings.channel.authenticate is not None
+        return self._rejection is Status.UNAUTHENTICATED and not (has_credentials or self.connections)
+
+    def retire_failed(self) -> None:
+        """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""
+        self._retire(ConnectionLost(f"{self._name}{UNDRAINED}"))
+
+    def _fail_unsent(self, reason: OrbitError) -> None:
+        super()._fail_unsent(reason)
+        self._admission.reject(reason)
+
+    def _settle(self, reason: OrbitError, *, drained: bool) -> None:
+        before = len(self._in_flight)
+        super()._settle(reason, drained=drained)
+        # A draining peer may have rejected requests before it ended the stream.
+        if drained or len(self._in_flight) < before:
+            self._fail_unsent(ConnectionLost(f"the stream to {self._name} ended: {reason}"))

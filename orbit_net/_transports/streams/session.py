@@ -1,0 +1,506 @@
+"""The server side of one peer's stream of actor invocations: authenticates the peer, admits requests and responds."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from ipaddress import IPv6Address, ip_address, ip_network
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import anyio
+from grpclib.exceptions import GRPCError
+
+from orbit_net._base.aio.backend import LoneSignal, current_backend
+from orbit_net._rpc.call_variables import capture
+from orbit_net._transports.common.auth.member_gate import RECHECK_AFTER, check_claim
+from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
+from orbit_net._transports.streams.backlog import Backlog
+from orbit_net._transports.streams.failure import refusal
+from orbit_net._transports.streams.handshake import HANDSHAKE_ID
+from orbit_net._transports.streams.inbound_request import Received
+from orbit_net._transports.streams.inbox import LONG_PAUSE, Inbox
+from orbit_net._transports.streams.memory_quota import footprint
+from orbit_net._transports.streams.reply_to import PLATFORM, TIMED_OUT
+from orbit_net._transports.streams.wire_message import WireMessage, opened, writer_for
+from orbit_net.errors import DecodeError, EncodeError
+from orbit_net.model import (
+    Failure,
+    InfoRequest,
+    Invocation,
+    InvocationFailure,
+    InvocationReason,
+    InvocationValue,
+    Unicast,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._base.log.rate_limit import LogRateLimiter
+    from orbit_net._transports.streams.memory_quota import Allowance, Budget
+    from orbit_net.model import Content, NodeId
+    from orbit_net.net import Peer
+    from orbit_net.proto.orbit.shared import MessageProto
+    from orbit_net.security import MemberGate
+    from orbit_net.server import ServerStream
+
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_LONGEST_HOST: Final = 64
+"""Maximum characters of a client's host name that are retained."""
+
+
+class StreamPeer:
+    """The identity and memory quota of a stream's peer, which is either a cluster node or a client.
+
+    ``gate`` authenticates a claimed node ID, once a minute. Requests are charged to the peer's share of ``budget``.
+    If this node ``routes``, forwarded invocations affect its owner cache and so are accepted only from nodes.
+    """
+
+    __slots__ = (
+        "_allowance",
+        "_authorizes",
+        "_budget",
+        "_call",
+        "_client",
+        "_expires",
+        "_gate",
+        "_held",
+        "_host",
+        "_node",
+        "_now",
+        "_routes",
+    )
+
+    def __init__(self, call: ServerStream[Any, Any], gate: MemberGate, budget: Budget, *, routes: bool) -> None:
+        self._host = host_of(call.peer)
+        self._allowance: Allowance = budget.allowance(self._host, client=True)
+        self._held = 0
+        self._call = call
+        self._gate = gate
+        self._authorizes = gate.authorizes
+        self._budget = budget
+        self._routes = routes
+        self._node: NodeId | None = None
+        self._client: NodeId | None = None
+        self._now = current_backend().clock
+        self._expires = 0.0
+
+    # --- identity --------------------------------------------------------------------------------
+
+    def is_node(self, source: NodeId | None) -> bool:
+        """Return whether a message with this ``source`` comes from a cluster member.
+
+        Raises :class:`grpclib.GRPCError` with PERMISSION_DENIED if the peer is not that member.
+        """
+        # Try ``is`` first: decoded node IDs are cached, and comparing them is slower.
+        if source is None or source is self._client:
+            return False
+        if source is self._node or source == self._node:
+            if self._now() < self._expires:
+                return True
+            self._node, self._allowance = None, self._budget.allowance(self._host, client=True)
+        return self._introduce(source)
+
+    def _introduce(self, source: NodeId) -> bool:
+        if not check_claim(self._gate, self._call, source):
+            self._client = source
+            return False
+        self._node, self._expires = source, self._now() + RECHECK_AFTER
+        self._allowance = self._budget.allowance(str(source), client=False)
+        return True
+
+    def _has_joined(self, source: NodeId | None) -> bool:
+        """Check again whether the peer is a member: a new node's first message can precede the directory update."""
+        self._client = None
+        return self.is_node(source)
+
+    # --- admission -------------------------------------------------------------------------------
+
+    @property
+    def is_greedy(self) -> bool:
+        """Whether the stream holds half of its peer's share, so that the next request might be rejected."""
+        # A stream that holds nothing must read on: no release of its own would wake it.
+        return self._held > 0 and self._held > self._allowance.room
+
+    def admit(self, received: Received, invocation: Invocation, client: str) -> Failure | InvocationFailure | None:
+        """Authorize an invocation and charge it to its caller. Returns the rejection, or None.
+
+        ``client`` is the host of the client on whose behalf a node has forwarded it.
+        """
+        is_node = self.is_node(received.source)
+        sent_on = invocation.reason is InvocationReason.REROUTED or invocation.declined
+        if sent_on and self._routes and not is_node:
+            is_node = self._has_joined(received.source)
+            if not is_node:
+                reason = "only cluster members may forward invocations"
+                self._gate.refusal(self._call.peer, reason)
+                return Failure(reason)
+        elif not is_node and (isinstance(invocation, DurableInvocation) or invocation.method == REMIND):
+            is_node = self._has_joined(received.source)  # only members may run transactions
+        # The runtime's own methods are not the application's to authorize, unless a client calls them.
+        if self._authorizes and not (is_node and not client and invocation.method in (RELEASE, REMIND, REPAIR)):
+            objection = self._gate.authorize(invocation, self._call.peer)
+            if objection is not None:
+                return refusal(objection)
+        if invocation.method == REMIND:  # a reminder has no caller, whichever node finds that it is due
+            received.call_variables = None
+        allowance, held = self._allowance, self._held
+        if not is_node:
+            received.client = self._host
+        elif client:
+            received.client = client[:_LONGEST_HOST]
+            allowance, held = self._budget.allowance(received.client, client=True), 0
+        size = footprint(invocation, self._call.message_size)
+        if not allowance.take(size, held):
+            # Commas inside a long string inflate the estimate, so refine it if the raw text would fit.
+            if self._call.message_size <= allowance.room:
+                size = footprint(invocation, self._call.message_size, precise=True)
+            if not allowance.take(size, held):
+                return _too_much(size, allowance)
+        received.allowance, received.size = allowance, size
+        self._held += size
+        return None
+
+    def give_back(self, received: Received) -> None:
+        """Release the memory charged for a request."""
+        if received.allowance is not None and received.size:
+            received.allowance.give(received.size)
+            self._held -= received.size
+            received.size = 0
+
+    def __repr__(self) -> str:
+        return f"<StreamPeer {self._node or self._host}, {self._held} bytes unanswered>"
+
+
+def _too_much(size: int, allowance: Allowance) -> Failure | InvocationFailure:
+    """Return the rejection of an invocation that exceeds the quota: retryable, unless it can never fit."""
+    if size > allowance.most:
+        return refusal(f"the invocation needs up to {size} bytes of memory; the limit is {allowance.most}")
+    return Failure(f"the memory quota has no {size} bytes free until other invocations finish", full=True)
+
+
+def host_of(peer: Peer) -> str:
+    """Return the key that groups a client's connections: its IPv4 address, or its IPv6 /64 network."""
+    if not isinstance(peer.address, tuple):
+        return str(peer)
+    try:
+        address = ip_address(peer.address[0].partition("%")[0])
+    except ValueError:
+        return peer.address[0]
+    if not isinstance(address, IPv6Address):
+        return str(address)
+    # One IPv6 host has 2^64 addresses, and ::ffff:10.1.2.3 is an IPv4 host (RFC 4291 §2.5.5.2).
+    return str(address.ipv4_mapped or ip_network((address, 64), strict=False))
+
+
+_OVERHEAD: Final = 65_536
+"""Bytes allowed per message in addition to the arguments, for node IDs and the call chain."""
+
+_QUIET: Final = 0.1
+"""Seconds that a finishing stream waits for a further request. A drain sends GOAWAY after twice as long."""
+
+
+class Receive(Protocol):
+    """A handler for one message of a stream. It responds through ``received``."""
+
+    def __call__(self, message: WireMessage, received: Received) -> None:
+        """Handle the message. Never blocks."""
+
+
+class Session:
+    """Reads one stream and sends its responses, with at most ``limit`` requests unanswered.
+
+    At the limit, reading pauses, which applies backpressure through flow control. A request that exceeds ``budget`` is
+    rejected, and a node retries it. An anonymous client would not, so its stream is paused earlier instead. ``gate``,
+    ``budget`` and ``routes`` configure the :class:`StreamPeer`. A forged node ID ends the stream.
+
+    After :meth:`finish`, OK must not hide requests that were never read. The server cannot see what a peer is about to
+    send, so the status depends on what is known:
+
+    - A peer that has half-closed, and whose requests were all read, gets OK.
+    - A link gets OK. It resends its unanswered requests if the trailer allows it.
+    - Any other peer gets UNAVAILABLE, unless it half-closes within :data:`_QUIET` without a further request.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        stream: ServerStream[MessageProto, MessageProto],
+        receive: Receive,
+        *,
+        gate: MemberGate,
+        budget: Budget,
+        routes: bool,
+        limit: int,
+        max_message: int,
+        size_warnings: LogRateLimiter,
+        drop_warnings: LogRateLimiter,
+        pause_warnings: LogRateLimiter,
+    ) -> None:
+        self._node_id = node_id
+        self._stream: ServerStream[Any, Any] = stream
+        stream.batch_writes = True
+        self._writer: Callable[[WireMessage], Any] = writer_for(stream)
+        self._receive = receive
+        self._call_variables = capture()
+        self._peer = StreamPeer(stream, gate, budget, routes=routes)
+        self._limit = limit
+        self._max_message = max_message
+        self._surely_fits = max_message // 4
+        """Characters that cannot exceed ``max_message`` bytes of UTF-8."""
+        self._size_warnings = size_warnings
+        self._pause_warnings = None if routes else pause_warnings  # a node logs the slow methods of its actors
+        self._unanswered = 0
+        self._backlog = Backlog(stream, budget, drop_warnings)
+        self._inbox: Inbox | None = None
+        self._asked: dict[int | Received, Received] = {}
+        self._work = LoneSignal()
+        self._room = LoneSignal()
+        self._reading: anyio.CancelScope | None = None
+        self._now = current_backend().clock
+        self._finishing = False
+        self._ended = False
+        self._is_half_closed = False
+        self.is_link = False
+        """Whether the peer has opened the stream with the handshake, and has sent a timeout with each invocation."""
+        self.introduced = False
+        """Whether the peer has sent a source ID, as every orbit_net node does."""
+        self.over = False
+
+    async def run(self) -> bool:
+        """Serve until the peer half-closes or :meth:`finish` is called, and all received requests are answered.
+
+        Returns whether the stream may end with OK.
+        """
+        self._stream.limit_messages(self._max_message + _OVERHEAD)
+        refused: GRPCError | None = None
+        try:
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._write)
+                with anyio.CancelScope() as self._reading:
+                    if not self._ended:
+                        try:
+                            await self._read()
+                        except GRPCError as error:
+                            refused = error
+                            tasks.cancel_scope.cancel()
+                self._ended = True
+                self._work.set()
+            if refused is not None:
+                raise refused
+            return self._is_half_closed or self.is_link or await self._half_closes()
+        finally:
+            refused = None  # break the reference cycle through the traceback
+            self._release_all()
+
+    async def _half_closes(self) -> bool:
+        """Return whether the peer ends its requests soon. A request that is read here instead is discarded."""
+        with anyio.move_on_after(_QUIET):
+            return await self._stream.recv_message() is None
+        return False
+
+    def _release_all(self) -> None:
+        """Release all requests of an ended stream, except those whose methods are running."""
+        self.over = True
+        self._backlog.close()
+        if self._inbox is not None:
+            self._inbox.close()
+            self._inbox = None  # it refers to this session
+        left = list(self._asked.values())
+        self._asked.clear()
+        for received in left:
+            if received.keeper is None:
+                self.free(received)
+        for keeper in dict.fromkeys(received.keeper for received in left):  # in order, so that simulations repeat
+            if keeper is not None:
+                keeper.let_go()
+
+    def finish(self) -> None:
+        """Accept no further invocations, and end once the accepted ones are answered. Does not wait."""
+        self._finishing = True
+        self._stop_reading_if_answered()
+
+    def _stop_reading_if_answered(self) -> None:
+        # A response can depend on a later message of the stream, such as a cancellation or a forwarded invocation that
+        # comes back. So keep reading and reject new requests, unless the peer is anonymous and would not retry.
+        if self.introduced and self._unanswered > len(self._backlog.responses):
+            return
+        self._ended = True
+        # Cancelling a receive loses no message.
+        if self._reading is not None:
+            self._reading.cancel()
+
+    async def _read(self) -> None:
+        backlog = self._backlog
+        async for message in self._stream:
+            self._unanswered += 1
+            self._take(message)
+            del message  # do not keep it alive while waiting for the next one
+            # Unread messages hold the stream's flow-control window, so the queue builds up at the peer.
+            while self._unanswered >= self._limit or backlog.is_full or (not self.introduced and self._peer.is_greedy):
+                inbox = self._inbox or self._open_inbox()
+                if inbox.is_exhausted:
+                    break
+                inbox.pause()
+                try:
+                    await self._room.wait()
+                finally:
+                    inbox.resume()
+        self._is_half_closed = True
+
+    def _open_inbox(self) -> Inbox:
+        if self._inbox is None:
+            self._inbox = Inbox(self._stream, self._room.set, self._warn_of_pause)
+        return self._inbox
+
+    def _warn_of_pause(self) -> None:
+        if self._pause_warnings is not None and not self._backlog.responses:
+            _log.log(
+                self._pause_warnings.level(self._now()),
+                "requests from %s are waiting: none of its %d running invocations has ended for %g s; "
+                "give the invoke callback a timeout, or raise max_in_flight or max_unanswered",
+                self._stream.peer,
+                self._unanswered,
+                LONG_PAUSE,
+            )
+
+    def _take(self, wire: WireMessage | MessageProto) -> None:
+        if wire.withdrawn:
+            self._withdraw(wire.message_id)
+            return
+        introduces = not self.introduced and wire.source is not None
+        if introduces:
+            self.introduced = True
+        received = Received(self, wire.message_id, wire.attempts)
+        received.call_variables = self._call_variables
+        try:
+            message = opened(wire)
+        except DecodeError as error:
+            received.attempts = 0  # this field may be the invalid one, and the response echoes it
+            empty = "the message has no content"
+            received.answer(Failure(empty if wire.content is None else f"invalid message: {error}"))
+            return
+        received.source = message.source
+        if isinstance(message.content, Invocation):
+            if wire.timeout_ms <= 0:
+                self.is_link = False
+            objection = self._peer.admit(received, message.content, wire.client)
+            if objection is None and self._finishing:
+                objection = Failure(f"the node {self._node_id} is shutting down")
+            if objection is not None:
+                received.answer(objection)
+                return
+            # A cheap substring test; the arguments are parsed later.
+            if not self.introduced and '"dynamic"' in message.content.arguments:
+                message.content = replace(message.content, wrapped=True)
+        else:
+            self._peer.is_node(message.source)  # raises for a forged ID, which ends the stream
+            if introduces and message.message_id == HANDSHAKE_ID and isinstance(message.content, InfoRequest):
+                self.is_link = True
+        if wire.timeout_ms > 0:
+            arrival = self._now() if self._inbox is None else self._inbox.arrival_of_last(self._now())
+            received.until = arrival + wire.timeout_ms / 1_000
+        received.lease = wire.lease
+        # A peer may reuse a message ID. Track both requests, so that both are released when the stream ends.
+        number = received.message_id
+        self._asked[received if number in self._asked else number] = received
+        self._receive(message, received)
+
+    def _withdraw(self, number: int) -> None:
+        self._done()
+        received = self._asked.get(number)
+        if received is not None and received.withdraw():
+            self._done()
+
+    def answer(self, received: Received, content: Content | None, source: NodeId | None) -> None:
+        """Queue a response. None releases the request without one."""
+        is_admitted = received.size > 0
+        self.free(received)
+        if content is None or self.over:
+            self._done()
+            return
+        if isinstance(content, InvocationValue):
+            if len(content.value) > self._surely_fits and not self._may_send(content.value):
+                reason = f"the result of {len(content.value)} bytes exceeds max_message ({self._max_message})"
+                content, source = InvocationFailure(reason, PLATFORM), None
+        # An Orbit-RS client is anonymous and ignores ErrorProto, so it would wait until its timeout.
+        elif isinstance(content, Failure) and not self.introduced:
+            content = InvocationFailure(content.description, PLATFORM)
+        target = None if received.source is None else Unicast(received.source)
+        answer = WireMessage(received.message_id, content, source or self._node_id, target, received.attempts)
+        self._backlog.add(answer, is_admitted=is_admitted)
+        self._work.set()
+
+    def _may_send(self, result: str) -> bool:
+        """Return whether a result has at most ``max_message`` characters, and warn if it has more bytes.
+
+        Such a result is sent, because a peer with a higher limit, such as a pool, can receive it.
+        """
+        if len(result) > self._max_message:
+            return False
+        size = len(result) if result.isascii() else len(result.encode(errors="replace"))
+        if size > self._max_message:
+            _log.log(
+                self._size_warnings.level(self._now()),
+                "a result for %s has %d bytes, which exceeds max_message (%d), but is sent because that counts "
+                "characters; a client with a lower limit loses its whole stream, so return less or raise that limit",
+                self._stream.peer,
+                size,
+                self._max_message,
+            )
+        return True
+
+    def answer_overdue(self, received: Received) -> None:
+        """Queue a timeout error for a request whose method still runs. It counts until :meth:`end_overdue`."""
+        self._unanswered += 1
+        stand_in = Received(self, received.message_id, received.attempts)
+        stand_in.source = received.source
+        stand_in.answer(InvocationFailure("the invocation timed out, and may still be running", TIMED_OUT))
+
+    def end_overdue(self, received: Received) -> None:
+        """Release a request whose method has ended after its timeout error."""
+        self.answer(received, None, None)
+
+    def free(self, received: Received) -> None:
+        """Release a request and its quota."""
+        number = received.message_id
+        self._asked.pop(number if self._asked.get(number) is received else received, None)
+        self._peer.give_back(received)
+        # Only anonymous peers are paused by their quota, and a stream that has paused has an inbox.
+        if self._inbox is not None and not self.introduced:
+            self._room.set()
+
+    async def _write(self) -> None:
+        backlog = self._backlog
+        while True:
+            while backlog.responses:
+                answer = backlog.responses[0][0]
+                try:
+                    await self._stream.send_message(self._writer(answer))
+                except (EncodeError, ValueError) as error:  # text that protobuf cannot encode
+                    await self._stream.send_message(self._writer(self._unencodable(answer, error)))
+                del answer  # do not keep it alive while waiting for the next one
+                backlog.pop()
+                self._done()
+            if self._ended and not self._unanswered:  # also overdue methods: the end of the stream would cancel them
+                return
+            await self._work.wait()
+
+    def _unencodable(self, answer: WireMessage, error: Exception) -> WireMessage:
+        failure = InvocationFailure(f"the response cannot be encoded: {type(error).__name__}", PLATFORM)
+        return WireMessage(answer.message_id, failure, self._node_id, None, answer.attempts)
+
+    def _done(self) -> None:
+        self._unanswered -= 1
+        if self._unanswered < self._limit:
+            self._room.set()
+        if self._finishing:
+            self._stop_reading_if_answered()
+        if self._ended:
+            self._work.set()
+
+    def __repr__(self) -> str:
+        state = "over" if self.over else "ending" if self._finishing or self._ended else "open"
+        return f"<Session {state}, {self._unanswered} unanswered>"

@@ -1,0 +1,322 @@
+"""The two-phase commit coordinator as applications use it: begins, commits and aborts transactions.
+
+What follows a fault of the coordinator:
+
+- The votes are counted when all nodes have responded, or at the timeout.
+- A finished commit is recorded within 2 s, so a later crash does not resend it.
+- If the process is paused, its undecided transactions may abort as retryable when it wakes.
+- A cancelled caller aborts an undecided transaction. A decision to commit stands, and still reaches every participant.
+- A coordinator that closes sends Abort for its undecided transactions, and waits at most 1 s for that. If its log is in
+  memory, it also sends its unfinished commits once more.
+- A decision without an acknowledgement times out after ``resend_max``, which cancels the participant's ``commit`` or
+  ``abort``. It is then resent. The timeout doubles with each resend, up to ``request_timeout``.
+- A status query is not retried, because a participant that is in doubt repeats it anyway.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Self
+from uuid import uuid4
+
+from orbit_net._base.aio.failing_loops import checkpoint_failures
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.public import set_module
+from orbit_net._base.strict_json import read_json
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.coordinating.open_transaction import operations_of
+from orbit_net._transports.transactions.core.read import reading
+from orbit_net.errors import TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+    from contextlib import AbstractAsyncContextManager
+    from random import Random
+
+    from orbit_net._base.validation import Timeout
+    from orbit_net._transports.common.feature_settings import TransactionConfig
+    from orbit_net._transports.transactions.coordinating.attempts import Attempts
+    from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction, OperationLike
+    from orbit_net._transports.transactions.core.messages import (
+        Acknowledge,
+        TransactionOperation,
+        TransactionState,
+        Vote,
+    )
+    from orbit_net._transports.transactions.core.transaction import Transaction
+    from orbit_net._transports.transactions.report import Report
+    from orbit_net._transports.transactions.storage.log import DecisionLog
+    from orbit_net._transports.transactions.transaction_id import TransactionId
+    from orbit_net._transports.transactions.transport import TransactionMessageSender
+    from orbit_net.errors import OrbitError
+    from orbit_net.model import AddressableReference, NodeId
+
+
+@set_module("orbit_net.transactions")
+class TransactionCoordinator(Openable):
+    """Runs two-phase commit: applies operations on several actors atomically, even across crashes.
+
+    Use it with ``async with``. Entering recovers the log and resends unfinished decisions. On exit, decided
+    transactions stay in the log and all others are aborted.
+
+    Args:
+        node_id: This node's ID, which participants query when they are in doubt.
+        sender: Sends messages to participants. Votes arrive in its responses or through :meth:`receive`.
+        log: The decision log. The default is in memory; use :class:`DiskLog` to survive a restart.
+        config: Timeouts and limits.
+        random: Source of transaction IDs and backoff jitter.
+
+    Example::
+
+        await coordinator.transact([(alice, "debit", {"amount": 100}), (bob, "credit", {"amount": 100})])
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        sender: TransactionMessageSender,
+        *,
+        log: DecisionLog | None = None,
+        config: TransactionConfig | None = None,
+        random: Random | None = None,
+    ) -> None:
+        self._engine = CoordinatorEngine(node_id, sender, log=log, config=config, random=random)
+
+    @property
+    def node_id(self) -> NodeId:
+        """The ID of the coordinator's node."""
+        return self._engine.node_id
+
+    @property
+    def config(self) -> TransactionConfig:
+        """The coordinator's timeouts and limits."""
+        return self._engine.config
+
+    # --- lifecycle -------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Recover the coordinator's log, and resend the commit decisions that are not yet acknowledged.
+
+        If that raises :class:`StorageError`, the coordinator is left closed.
+        """
+        self._bind_loop()
+        await self._engine.open()
+        return self
+
+    async def aclose(self) -> None:
+        """Stop the coordinator and close its log. Callers that are still committing get :class:`TransactionInDoubt`.
+
+        The participants of undecided transactions get an Abort, which takes at most a second.
+        """
+        await self._engine.aclose()
+
+    @property
+    def serving(self) -> bool:
+        """Whether the coordinator can run transactions: its decision log is recovered, usable and reachable."""
+        return self._engine.serving
+
+    @property
+    def failure(self) -> OrbitError | None:
+        """The log error that stopped the coordinator, or None."""
+        return self._engine.driver.failure
+
+    @property
+    def under_way(self) -> int:
+        """The number of unfinished transactions, including decided ones that wait for an unreachable participant."""
+        return self._engine.under_way
+
+    @property
+    def unfinished(self) -> tuple[Transaction, ...]:
+        """The unfinished transactions, oldest first. They are live objects and must not be modified."""
+        return self._engine.unfinished
+
+    @property
+    def refused_commits(self) -> list[TransactionId]:
+        """The IDs of the transactions that were decided to commit, but which a participant refused, oldest first.
+
+        Their state is FAILED, with the reasons. A participant that finds its vote again still commits.
+        """
+        return self._engine.refused_commits
+
+    async def forget(self, transaction_id: TransactionId | str) -> None:
+        """Durably remove a transaction from :attr:`refused_commits`. From then on it counts as committed.
+
+        Call this only when each participant has committed, or has lost its vote for good. One that came back with its
+        vote could be told to abort. If the caller is cancelled, the transaction may or may not be removed.
+
+        Raises:
+            TransactionRefused: The transaction is not a refused commit.
+            TransactionInDoubt: The log has failed.
+        """
+        await self._engine.forget(transaction_id)
+
+    # --- application interface -------------------------------------------------------------------
+
+    async def begin_transaction(self, *, timeout: Timeout = None, previous_attempts: int = 0) -> TransactionId:
+        """Start a transaction and return its ID. If the caller is cancelled, none is started.
+
+        ``timeout`` limits the wait for votes; the default is that of the config. A transaction with more
+        ``previous_attempts`` has priority for locks. Raises :class:`TransactionRefused` if ``config.max_transactions``
+        transactions are already unfinished.
+        """
+        return await self._engine.begin_transaction(timeout=timeout, previous_attempts=previous_attempts)
+
+    async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
+        """Add an operation to a transaction. Nothing is sent until the commit. If cancelled, it is not added.
+
+        Raises:
+            TransactionRefused: The commit has started, the operation ID is a duplicate, ``max_operations`` is reached,
+                or two different actor keys have the same text form.
+        """
+        await self._engine.add_operation(transaction_id, operation)
+
+    async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
+        """Commit a transaction and wait until all participants have applied it.
+
+        Returns COMMITTED, or COMMITTING if some take longer than ``completion_timeout``. In both cases the decision is
+        durable and is resent until it is acknowledged. Cancellation aborts a transaction that is not yet decided.
+
+        Raises:
+            TransactionAborted: A participant voted no, was unreachable or timed out. Nothing takes effect, and the
+                reachable participants have been notified.
+            TransactionInDoubt: The log failed or stalled, or the coordinator stopped.
+            TransactionError: A participant that voted yes reports that it cannot commit.
+            TransactionRefused: The transaction has no operations, or its commit was already requested.
+        """
+        return await self._engine.commit_transaction(transaction_id)
+
+    async def abort_transaction(self, transaction_id: TransactionId, reason: str = "aborted by caller") -> None:
+        """Abort a transaction. Prepared participants are notified until they acknowledge.
+
+        Raises :class:`TransactionRefused` if the decision is to commit, or the transaction has ended.
+        """
+        await self._engine.abort_transaction(transaction_id, reason)
+
+    def transaction(
+        self, *, timeout: Timeout = None, previous_attempts: int = 0
+    ) -> AbstractAsyncContextManager[OpenTransaction]:
+        """Return a context manager for a transaction that commits on normal exit and aborts on an exception.
+
+        Raises like :meth:`commit_transaction`. An exception from the block propagates.
+        """
+        return self._engine.transaction(timeout=timeout, previous_attempts=previous_attempts)
+
+    @checkpoint_failures
+    async def transact(
+        self, operations: Iterable[OperationLike], *, within: Timeout = None, vote_timeout: Timeout = None
+    ) -> Mapping[AddressableReference, str]:
+        """Commit operations as one transaction, retrying conflicts and outages. It returns only after a commit.
+
+        Raises like :meth:`commit_transaction`. After :class:`TransactionAborted` or :class:`TransactionRefused`, as
+        above ``max_operations``, nothing has changed. If the caller is cancelled, the transaction may have committed.
+
+        Args:
+            operations: Tuples of an actor, an operation's type and its JSON data, which may be left out. An item may
+                also be a :class:`TransactionOperation`.
+            within: The time after which no further attempt starts, by default 30 s.
+            vote_timeout: The time for which each attempt waits for its votes, by default ``config.timeout``.
+
+        Returns:
+            The JSON text that each actor has sent with its vote, such as the result of a
+            :class:`PostgresParticipant`'s ``apply``. A :class:`Behaviour` sends none.
+
+        Example::
+
+            try:
+                await coordinator.transact([(alice, "change", -30), (bob, "change", 30)])
+            except TransactionAborted as error:
+                print(error.refusal or "try again later")
+        """
+        listed = operations_of(operations)
+        states: Mapping[AddressableReference, str] = {}
+        async for attempt in self._engine.attempts(within, vote_timeout, has_fixed_operations=True):
+            async with attempt as transaction:
+                for operation in listed:
+                    await self._engine.add_operation(transaction.id, operation)
+            states = transaction.states
+        return states
+
+    def attempts(self, *, within: Timeout = None, vote_timeout: Timeout = None) -> Attempts:
+        """Yield attempts at a transaction that reads, retrying conflicts and outages for ``within`` (default 30 s).
+
+        Each attempt is a :meth:`transaction`, whose ``timeout`` is ``vote_timeout``. After a ``retryable`` error the
+        loop continues with jittered backoff; other errors propagate. Lock priority rises with each attempt, which
+        prevents starvation.
+
+        Only the end of the loop shows that the transaction has committed, so do not ``return`` or ``break`` in it.
+        Leaving it after an abort logs an error, unless the program has checked ``attempt.again`` or
+        ``transaction.state``. For operations that depend on no read, use :meth:`transact`.
+
+        Example::
+
+            async for attempt in coordinator.attempts():
+                async with attempt as transaction:
+                    balance = await transaction.read(alice)
+                    await transaction.add_operation(alice, "change", -balance)
+                    await transaction.add_operation(bob, "change", balance)
+        """
+        return self._engine.attempts(within, vote_timeout)
+
+    async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
+        """Return an actor's committed state, and add it to the transaction's read set.
+
+        If the state has changed by the prepare phase, the transaction aborts with a ``retryable`` error. Raises the
+        sender's error if the actor is unreachable, :class:`TransactionRefused` if it cannot be read, and otherwise like
+        :meth:`add_operation`.
+        """
+        return await self._engine.read(transaction_id, actor)
+
+    async def snapshot(
+        self, actors: Iterable[AddressableReference], *, within: Timeout = None
+    ) -> dict[AddressableReference, Any]:
+        """Return a consistent snapshot of several actors' states.
+
+        It runs a read-only transaction, which costs as much as one that writes, and retries it after a conflict. Raises
+        like :meth:`commit_transaction`.
+        """
+        wanted = tuple(dict.fromkeys(actors))
+        states: Mapping[AddressableReference, str] = {}
+        async for attempt in self.attempts(within=within):
+            async with attempt as transaction:
+                for actor in wanted:
+                    await self._engine.add_operation(transaction.id, reading(str(uuid4()), actor))
+            states = transaction.states
+        for actor in wanted:
+            if actor not in states:
+                raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
+        return {actor: read_json(states[actor]) for actor in wanted}
+
+    # --- interface to the service ----------------------------------------------------------------
+
+    async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
+        """Process a vote or acknowledgement from a participant on the node ``sender``.
+
+        Raises :class:`TransactionRefused` if the message is not from a participant of its transaction, or is for
+        another coordinator.
+        """
+        await self._engine.receive(message, sender)
+
+    async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the durable state of a transaction. ABORTED means that it has not committed, and never will.
+
+        The state is UNKNOWN if the transaction may have committed, but the coordinator cannot tell:
+
+        - It is no longer among the last 1,000 finished transactions. The built-in logs keep those across a restart.
+        - The decision log has been lost or replaced since the transaction started.
+        - The program has sent its Prepare itself.
+
+        Raises :class:`TransactionRefused` for a transaction of another coordinator, and :class:`TransactionInDoubt` if
+        the log has failed.
+        """
+        return await self._engine.get_transaction_state(transaction_id)
+
+    def report(self, transaction_id: TransactionId) -> Report | None:
+        """Return the state and participants of an unfinished or recently finished transaction, or None."""
+        return self._engine.report(transaction_id)
+
+    def __repr__(self) -> str:
+        return f"<TransactionCoordinator {self.node_id} {self._engine.driver.state}, {self.under_way} transactions>"
+
+
+def engine_of(coordinator: TransactionCoordinator) -> CoordinatorEngine:
+    """Return the engine that runs a coordinator's transactions."""
+    return coordinator._engine  # noqa: SLF001 - of this module

@@ -1,0 +1,490 @@
+"""Drives a two-phase commit coordinator: connects its state machine to its log, its sender and its callers."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Self
+from uuid import uuid4
+
+import anyio
+import anyio.lowlevel
+
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.failing_loops import checkpoint_failures
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._base.observe.coordinators import CoordinatorStatus, open_coordinators
+from orbit_net._base.observe.topics import observed
+from orbit_net._base.strict_json import read_json
+from orbit_net._base.validation import Timeout, duration, instance
+from orbit_net._transports.common.feature_settings import TransactionConfig
+from orbit_net._transports.transactions.coordinating.attempts import Attempts
+from orbit_net._transports.transactions.coordinating.core import DispatchedCore
+from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
+from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
+from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
+from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
+from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
+from orbit_net._transports.transactions.core.effects import Outgoing
+from orbit_net._transports.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    ActorState,
+    Prepare,
+    Read,
+    StateKind,
+    TransactionOperation,
+    TransactionState,
+    Vote,
+)
+from orbit_net._transports.transactions.core.read import reading
+from orbit_net._transports.transactions.core.records import Decided
+from orbit_net._transports.transactions.core.transaction import Phase
+from orbit_net._transports.transactions.core_driver import CoreDriver
+from orbit_net._transports.transactions.report import Report, ReportedParticipants
+from orbit_net._transports.transactions.sending.grpc_transport import manual_state
+from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
+from orbit_net._transports.transactions.storage.disk import DiskVoteLog
+from orbit_net._transports.transactions.storage.journal import check_log
+from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._transports.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
+from orbit_net.errors import (
+    ConfigurationError,
+    OrbitError,
+    OrbitTimeout,
+    StorageError,
+    TransactionAborted,
+    TransactionInDoubt,
+    TransactionRefused,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+    from random import Random
+
+    from orbit_net._transports.transactions.core.coordinator import CoordinatorEffects
+    from orbit_net._transports.transactions.core.effects import News
+    from orbit_net._transports.transactions.core.records import DecisionRecord, StoredDecisions
+    from orbit_net._transports.transactions.core.transaction import Transaction
+    from orbit_net._transports.transactions.storage.log import DecisionLog
+    from orbit_net._transports.transactions.transport import BroadcastResult, Delivery, TransactionMessageSender
+    from orbit_net.model import AddressableReference, NodeId
+
+_log = logging.getLogger("orbit_net.transactions")
+
+_REFUSED_REMEDY: Final = (
+    "If a participant's node has started without its data, restart it with that data, and it commits. Otherwise "
+    "reconcile the data by hand. Then call coordinator.forget() for what remains in coordinator.refused_commits"
+)
+
+
+_ATTEMPTS: Final = 30.0
+"""The default time limit for starting another attempt, in seconds."""
+
+
+class CoordinatorEngine(Openable):
+    """Implements :class:`~orbit_net.transactions.TransactionCoordinator`, which documents the methods of the same name.
+
+    The node's other parts call it directly.
+    """
+
+    _core_class = DispatchedCore
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        sender: TransactionMessageSender,
+        *,
+        log: DecisionLog | None = None,
+        config: TransactionConfig | None = None,
+        random: Random | None = None,
+    ) -> None:
+        self.node_id = node_id
+        instance("config", config, TransactionConfig)
+        if log is not None:
+            check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
+        self.config = config or TransactionConfig()
+        self._core = self._core_class(node_id, self.config)
+        self._sender = sender
+        self.driver: CoreDriver[DecisionRecord] = CoreDriver(
+            "a coordinator",
+            self._core,
+            MemoryLog() if log is None else log,
+            send=self._send,
+            publish=self._publish,
+            failed=self._on_log_failed,
+        )
+        self._dispatcher = Dispatcher(sender, self.driver, self.config)
+        self._core.dispatcher = self._dispatcher
+        self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
+        self._is_migrated = False
+        self._random = random
+        self._latest_ms = 0
+        self._rejection_log = LogRateLimiter(OUTAGE)
+        self._waiters: dict[TransactionId, OutcomeWaiter] = {}
+        self._wait_for_log: Callable[[], Awaitable[None]] | None = None
+        self.before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
+        """Waits until a transaction may begin. Always a checkpoint."""
+
+    # --- lifecycle -------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Recover the log, and resend the commits that are not yet acknowledged."""
+        self._bind_loop()
+        stored: StoredDecisions = await self.driver.open()
+        self._is_migrated = stored.history.is_migrated
+        owners = {record.transaction_id.coordinator for record in stored.decisions if isinstance(record, Decided)}
+        # No error: the end of a commit is logged lazily, so a node that was killed and renamed usually has one.
+        for owner in owners - {self.node_id}:
+            _log.warning(
+                "the decision log of %s has commits of %s that may be unfinished, and participants accept them only "
+                "from that node. Check the path, or run the node under that ID until they have finished",
+                self.node_id,
+                owner,
+            )
+        if stored.decisions:
+            _log.info("%s recovered %d unfinished commit decisions from its log", self.node_id, len(stored.decisions))
+        self.driver.do(self._core.recover(stored, anyio.current_time()))
+        self._warn_of_refused()
+        if observed.transactions is not None:
+            for identity in self._core.transactions:
+                self._emit("recover", identity)
+        open_coordinators.add(self, type(self).status)
+        return self
+
+    def status(self) -> CoordinatorStatus:
+        """Return the status for the metrics. Another thread may call this."""
+        transactions = list(dict.values(self._core.transactions))  # in one step, unlike the methods of OrderedDict
+        unfinished = [each.id.created_at / 1_000 for each in transactions if each.phase is Phase.COMMITTING]
+        return CoordinatorStatus(str(self.node_id), unfinished, len(self._core.refused))
+
+    def _warn_of_refused(self) -> None:
+        if refused := self._core.refused:
+            _log.warning(
+                "%s keeps %d commits that participants refused. %s", self.node_id, len(refused), _REFUSED_REMEDY
+            )
+
+    async def aclose(self) -> None:
+        """Stop, close the log, and send the decisions that no log will resend."""
+        self._check_loop("a coordinator")
+        open_coordinators.discard(self)
+        messages = self._final_messages() if self.driver.serving else []
+        self.driver.stop()
+        # In doubt, not aborted: a commit decision may be being written.
+        self._end(TransactionInDoubt(f"the coordinator {self.node_id} has stopped"))
+        await self.driver.close()
+        if messages:
+            await self._dispatcher.send_finally(messages)
+
+    def _final_messages(self) -> list[Outgoing]:
+        """Return the decisions that no log will resend after the coordinator has closed."""
+        messages = []
+        for transaction in self._core.transactions.values():
+            phase = transaction.phase
+            if phase is Phase.PREPARING:
+                abort = Abort(transaction.id, f"the coordinator {self.node_id} has stopped")
+                messages.append(Outgoing(abort, tuple(transaction.participants.values())))
+            elif phase is Phase.ABORTING or (phase is Phase.COMMITTING and self._is_in_memory):
+                messages.append(transaction.outgoing())
+        return messages
+
+    @property
+    def serving(self) -> bool:
+        """Whether transactions can run."""
+        return self.driver.serving
+
+    @property
+    def under_way(self) -> int:
+        """The number of unfinished transactions."""
+        return len(self._core.transactions)
+
+    @property
+    def unfinished(self) -> tuple[Transaction, ...]:
+        """The unfinished transactions, oldest first."""
+        return tuple(self._core.transactions.values())
+
+    @property
+    def refused_commits(self) -> list[TransactionId]:
+        """The commits that a participant has refused, oldest first."""
+        return list(self._core.refused)
+
+    @checkpoint_failures
+    async def forget(self, transaction_id: TransactionId | str) -> None:
+        """Durably turn a refused commit into a finished one."""
+        self._check()
+        transaction_id = find_id(transaction_id, self._core.refused)
+        self.driver.do(self._core.forget(transaction_id))
+        try:
+            await self.driver.sync()
+        except StorageError as error:
+            raise TransactionInDoubt(str(error)) from error
+
+    def _check(self) -> None:
+        self._check_loop("a coordinator")
+        if self.driver.serving:
+            return
+        failure = self.driver.failure
+        if failure is not None:
+            raise TransactionInDoubt(f"the coordinator {self.node_id} has failed: {failure}") from failure
+        raise ConfigurationError(
+            "the coordinator is not open: enter it, or the node that has it, with 'async with'. "
+            "If it was open, see the log for why it has stopped"
+        )
+
+    def _on_log_failed(self, error: StorageError) -> None:
+        """Fail all waiting callers: only the log determines outcomes, and its contents are now unknown."""
+        self._end(TransactionInDoubt(f"the decision log failed: {error}"))
+
+    def _end(self, error: OrbitError) -> None:
+        for waiter in self._waiters.values():
+            waiter.fail(error)
+
+    # --- application interface -------------------------------------------------------------------
+
+    async def begin_transaction(self, *, timeout: Timeout = None, previous_attempts: int = 0) -> TransactionId:
+        """Start a transaction and return its ID."""
+        votes = None if timeout is None else duration("timeout", timeout)
+        await self.before_begin()
+        self._check()
+        identity = self.new_id(previous_attempts)
+        self._core.begin(identity, current_backend().clock(), votes)
+        self.driver.nudge()
+        if observed.transactions is not None:
+            from orbit_net._transports.transactions.phase_stats import emit_begin  # noqa: PLC0415 - loaded only when observed
+
+            identity = emit_begin(self._core.transactions[identity], self.node_id)
+        return identity
+
+    def new_id(self, previous_attempts: int = 0) -> TransactionId:
+        """Return an ID that no transaction of the log has."""
+        number = self._core.next_number()
+        log_id = self._core.log_id
+        now_ms = int(time.time() * 1_000)
+        if not log_id:
+            # Participants order the transactions of a log without an ID by this time, so it must not go back.
+            now_ms = self._latest_ms = max(self._latest_ms, now_ms)
+        uuid = marked_uuid(log_id, self._random)
+        return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
+
+    async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
+        """Add an operation to a transaction."""
+        await anyio.lowlevel.checkpoint()
+        self._check()
+        self._core.add_operation(transaction_id, operation)
+
+    @checkpoint_failures
+    async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
+        """Commit a transaction, and wait for its outcome."""
+        return (await self._commit(transaction_id)).result()
+
+    async def _commit(self, transaction_id: TransactionId) -> OutcomeWaiter:
+        # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
+        self._check()
+        effects = self._core.commit(transaction_id, current_backend().clock())
+        waiter = self._waiters[transaction_id] = OutcomeWaiter(transaction_id)
+        if observed.transactions is not None:
+            self._emit("prepare", transaction_id)
+        self.driver.do(effects)
+        try:
+            completion = self.config.completion_timeout
+            transaction = self._core.transactions[transaction_id]
+            votes = self.config.lock_timeout + transaction.timeout
+            with anyio.move_on_after(votes + completion) as limit:
+                await waiter.decided.wait()
+                limit.deadline = min(limit.deadline, current_backend().clock() + completion)
+                await waiter.finished.wait()
+            if not waiter.decided.is_set():
+                # The core times out by itself unless the process was paused, so abort here. If it has already decided,
+                # only a stalled disk is delaying the result.
+                self._abort_if_undecided(transaction_id, "the transaction timed out")
+                with anyio.move_on_after(completion):
+                    await waiter.decided.wait()
+        finally:
+            if not waiter.decided.is_set():
+                self._abort_if_undecided(transaction_id, "the caller was cancelled")
+            self._waiters.pop(transaction_id, None)
+        waiter.refusal = transaction.own_reason
+        return waiter
+
+    async def abort_transaction(self, transaction_id: TransactionId, reason: str = "aborted by caller") -> None:
+        """Abort a transaction."""
+        await anyio.lowlevel.checkpoint()
+        self._check()
+        self.driver.do(self._core.abort(transaction_id, reason, anyio.current_time()))
+
+    @asynccontextmanager
+    async def transaction(
+        self, *, timeout: Timeout = None, previous_attempts: int = 0
+    ) -> AsyncIterator[OpenTransaction]:
+        """Run a block as a transaction, which commits on normal exit and aborts on an exception."""
+        identity = await self.begin_transaction(timeout=timeout, previous_attempts=previous_attempts)
+        opened = OpenTransaction(self, identity)
+        try:
+            yield opened
+            if (until := opened._skippable_until) is not None:  # noqa: SLF001 - same package
+                await self._abort_in_outage(opened, until)
+            waiter = await self._commit(identity)
+        except BaseException:
+            self._abort_if_undecided(identity, "the transaction block raised an exception")
+            raise
+        opened.state, opened.states = waiter.result(), waiter.states
+
+    async def _abort_in_outage(self, opened: OpenTransaction, until: float) -> None:
+        """Raise :class:`TransactionAborted` before any Prepare, if a participant's node or database is still down."""
+        transaction = self._core.transactions.get(opened.id)
+        if transaction is None or not self.serving:
+            return  # the commit reports it
+        obstacle = await self._dispatcher.find_outage(opened.id, list(transaction.participants.values()))
+        if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
+            self._abort_if_undecided(opened.id, obstacle.reason)
+            opened._skipped_for = obstacle  # noqa: SLF001 - same package
+            raise TransactionAborted(obstacle.reason, retryable=True)
+
+    def attempts(self, within: Timeout, vote_timeout: Timeout, *, has_fixed_operations: bool = False) -> Attempts:
+        """Return the attempts at one transaction; see :class:`Attempts`."""
+        limit = _ATTEMPTS if within is None else duration("within", within)
+        timeout = None if vote_timeout is None else duration("vote_timeout", vote_timeout)
+        return Attempts(
+            partial(self.transaction, timeout=timeout),
+            limit,
+            self._random,
+            has_fixed_operations=has_fixed_operations,
+            wait_for_log=self._wait_for_log,
+        )
+
+    @checkpoint_failures
+    async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
+        """Return an actor's committed state, and add it to the transaction's read set."""
+        self._check()
+        answer = await self._sender.send_message(actor, Read(transaction_id), timeout=self.config.resend_max)
+        if not isinstance(answer, ActorState):
+            raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
+        await self.add_operation(transaction_id, reading(str(uuid4()), actor, answer.state))
+        return read_json(answer.state)
+
+    def _abort_if_undecided(self, transaction_id: TransactionId, reason: str) -> None:
+        try:
+            self.driver.do(self._core.abort(transaction_id, reason, anyio.current_time()))
+        # It has been decided in the meantime.
+        except TransactionRefused as error:
+            _log.debug("could not abort a transaction: %s", error)
+
+    # --- interface to the service ----------------------------------------------------------------
+
+    async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
+        """Process a vote or acknowledgement from a participant on the node ``sender``."""
+        await anyio.lowlevel.checkpoint()
+        self._check()
+        if not self._is_manual(message.transaction_id):  # the core would answer a yes vote with Abort
+            self.driver.do(self._answered(message, sender, anyio.current_time()))
+
+    @checkpoint_failures
+    async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the durable state of a transaction."""
+        self._check()
+        state = self._core.outcome(transaction_id)
+        if state is FORGOTTEN and self._is_manual(transaction_id):
+            state = NOT_COORDINATED
+        try:
+            await self.driver.sync()
+        except StorageError as error:
+            raise TransactionInDoubt(str(error)) from error
+        return state
+
+    def _is_manual(self, identity: TransactionId) -> bool:
+        """Return whether a transaction names this node, but the coordinator has not run it; see :mod:`.manual`."""
+        core = self._core
+        if identity.log_id or identity.coordinator != self.node_id or core.get(identity) is not None:
+            return False
+        # Releases before 0.8.0 did not mark their UUIDs. Those with a log of format 1 did not number them either.
+        if is_marked(identity.id, core.log_id) or (identity.number and not core.log_id):
+            return False
+        return not self._is_migrated or manual_state(self._sender, identity) is not None
+
+    def report(self, transaction_id: TransactionId) -> Report | None:
+        """Return the state and participants of an unfinished or recently finished transaction, or None."""
+        transaction = self._core.get(transaction_id)
+        if transaction is None:
+            return None
+        age = anyio.current_time() - transaction.changed
+        updated_at = max(transaction_id.created_at, int((time.time() - age) * 1_000))
+        return Report(transaction.state, ReportedParticipants(transaction.participants), updated_at, transaction.homes)
+
+    # --- executing the core's effects ------------------------------------------------------------
+
+    def _publish(self, news: News) -> None:
+        if observed.transactions is not None:
+            self._emit("end" if news.final else "decide", news.transaction_id, news.state.kind.name.lower())
+        if news.state.kind is StateKind.FAILED:
+            _log.warning(
+                "the commit of %s was refused by %r. %s", news.transaction_id, news.state.details, _REFUSED_REMEDY
+            )
+        waiter = self._waiters.get(news.transaction_id)
+        if waiter is not None:
+            waiter.update_state(news)
+
+    def _emit(self, phase: str, identity: TransactionId, outcome: str = "") -> None:
+        from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
+
+        known = self._core.get(identity)
+        emit_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)
+
+    def _send(self, outgoing: Outgoing) -> None:
+        """Send a message with the context variables of its caller, or with the node's if that has left.
+
+        The current ones may be another request's, whose transaction has just made way for this one.
+        """
+        waiter = self._waiters.get(outgoing.message.transaction_id)
+        context = self.driver.tasks.context if waiter is None else waiter.context
+        context.copy().run(self._dispatcher.send, outgoing, partial(self._on_delivered, outgoing))
+
+    def _on_delivered(self, outgoing: Outgoing, result: BroadcastResult) -> None:
+        identity = outgoing.message.transaction_id
+        waiter = self._waiters.get(identity)
+        if waiter is not None and isinstance(outgoing.message, Abort):
+            # The caller waits for one round of Aborts, so that its next transaction does not hit their locks.
+            # Unreachable participants are retried in the background.
+            waiter.finished.set()
+        now = current_backend().clock()
+        has_timed_out = False
+        responses: Iterable[tuple[AddressableReference, Delivery]] = result.deliveries.items()
+        if isinstance(outgoing.message, Prepare) and has_failure(result):
+            self._dispatcher.record_outages(identity, result)
+            responses = by_precedence(result, outgoing.message.operations)
+        for target, delivery in responses:
+            if isinstance(delivery.reply, (Vote, Acknowledge)):
+                self._take(partial(self._answered, delivery.reply, outgoing.node, now))
+                continue
+            if delivery.error is None:
+                continue  # the reply comes as a separate message
+            if is_not_found(delivery.error, target):
+                self._take(partial(self._core.not_found, outgoing.message, target, now))
+            if isinstance(outgoing.message, Prepare):
+                self._take(partial(self._core.not_prepared, identity, target, delivery.error, result))
+            elif isinstance(delivery.error, OrbitTimeout):
+                has_timed_out = True
+        if has_timed_out:
+            self._dispatcher.extend(outgoing.message)
+
+    def _answered(self, message: Vote | Acknowledge, sender: NodeId | None, now: float) -> CoordinatorEffects:
+        if isinstance(message, Vote):
+            return self._core.vote(message, now, sender=sender)
+        return self._core.acknowledge(message, now)
+
+    def _take(self, handle: Callable[[], CoordinatorEffects]) -> None:
+        """Execute the effects that a response causes. An invalid response is logged and ignored."""
+        try:
+            self.driver.do(handle())
+        except TransactionRefused as error:
+            _log.log(
+                self._rejection_log.level(anyio.current_time()),
+                "coordinator %s rejected a participant's response: %s",
+                self.node_id,
+                error,
+            )
+
+    def __repr__(self) -> str:
+        return f"<CoordinatorEngine {self.node_id} {self.driver.state}, {self.under_way} transactions>"

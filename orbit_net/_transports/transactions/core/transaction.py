@@ -1,0 +1,198 @@
+"""The two-phase commit coordinator's state of one transaction, and its table of phase transitions."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING
+
+from orbit_net._base.log.escape import quoted
+from orbit_net._transports.transactions.core.effects import News, Outgoing
+from orbit_net._transports.transactions.core.messages import Abort, Commit, Prepare, StateKind, TransactionState
+from orbit_net._transports.transactions.transaction_id import as_text
+from orbit_net.errors import TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net._transports.transactions.transaction_id import TransactionId
+    from orbit_net.model import AddressableReference, NodeId
+
+
+class Phase(Enum):
+    """The phase of a transaction at its coordinator."""
+
+    __hash__ = object.__hash__  # Enum.__hash__ is a Python function, and this is a hot dict key
+
+    ACTIVE = "active"
+    QUEUED = "waiting for its turn"
+    PREPARING = "preparing"
+    COMMITTING = "committing"
+    ABORTING = "aborting"
+    COMMITTED = "committed"
+    ABORTED = "aborted"
+    RECORDING = "recording"
+    """Only with a shared log: all votes are yes, and the log has yet to accept the commit."""
+
+
+class Event(Enum):
+    """The events that move a two-phase commit transaction to its next phase at the coordinator."""
+
+    __hash__ = object.__hash__  # as for Phase
+
+    ASKED = "a commit request"
+    FIRST = "the start of the prepare phase"
+    DROPPED = "an abort request"
+    LATE = "a timeout"
+    VETOED = "a no vote or an unreachable participant"
+    AGREED = "the last yes vote"
+    PROPOSED = "the last yes vote, if the log may refuse the commit"
+    DONE = "the last acknowledgement"
+
+
+# A missing key is an invalid transition. COMMITTING can lead only to COMMITTED.
+_NEXT: Mapping[tuple[Phase, Event], Phase] = {
+    (Phase.ACTIVE, Event.ASKED): Phase.QUEUED,
+    (Phase.ACTIVE, Event.DROPPED): Phase.ABORTED,
+    (Phase.ACTIVE, Event.LATE): Phase.ABORTED,
+    (Phase.QUEUED, Event.FIRST): Phase.PREPARING,
+    (Phase.QUEUED, Event.DROPPED): Phase.ABORTED,
+    (Phase.QUEUED, Event.LATE): Phase.ABORTED,
+    (Phase.PREPARING, Event.DROPPED): Phase.ABORTING,
+    (Phase.PREPARING, Event.LATE): Phase.ABORTING,
+    (Phase.PREPARING, Event.VETOED): Phase.ABORTING,
+    (Phase.PREPARING, Event.AGREED): Phase.COMMITTING,
+    (Phase.PREPARING, Event.PROPOSED): Phase.RECORDING,
+    (Phase.RECORDING, Event.AGREED): Phase.COMMITTING,
+    (Phase.RECORDING, Event.VETOED): Phase.ABORTING,
+    (Phase.COMMITTING, Event.DONE): Phase.COMMITTED,
+    (Phase.ABORTING, Event.DONE): Phase.ABORTED,
+}
+
+_STATES: Mapping[Phase, StateKind] = {
+    Phase.ACTIVE: StateKind.PREPARING,
+    Phase.QUEUED: StateKind.PREPARING,
+    Phase.PREPARING: StateKind.PREPARING,
+    Phase.RECORDING: StateKind.PREPARING,
+    Phase.COMMITTING: StateKind.COMMITTING,
+    Phase.ABORTING: StateKind.ABORTING,
+    Phase.COMMITTED: StateKind.COMMITTED,
+    Phase.ABORTED: StateKind.ABORTED,
+}
+
+
+class Transaction:
+    """One transaction at its coordinator. Actor keys are in text form.
+
+    ``waiting`` has the participants whose vote or acknowledgement is outstanding. It is a subset of ``participants``,
+    and empty only in ACTIVE, QUEUED, RECORDING, COMMITTED and ABORTED. ``homes`` has the nodes from which votes arrived
+    as separate messages. ``own_reason`` is that of the participant whose deliberate refusal has aborted it.
+    ``absent`` has the actors for which the Prepare has found no participant.
+    """
+
+    __slots__ = (
+        "absent",
+        "changed",
+        "deadline",
+        "delay",
+        "failure",
+        "homes",
+        "id",
+        "operations",
+        "own_reason",
+        "participants",
+        "phase",
+        "reason",
+        "refusals",
+        "resend",
+        "retryable",
+        "states",
+        "timed_out",
+        "timeout",
+        "uncertain",
+        "vetoes",
+        "waiting",
+    )
+
+    def __init__(self, identity: TransactionId, *, timeout: float, deadline: float, now: float) -> None:
+        self.id = identity
+        self.phase = Phase.ACTIVE
+        self.timeout = timeout
+        self.deadline = deadline
+        self.resend = deadline
+        self.delay = 0.0
+        self.changed = now
+        self.operations: dict[str, TransactionOperation] = {}
+        self.participants: dict[AddressableReference, AddressableReference] = {}
+        self.waiting: dict[AddressableReference, AddressableReference] = {}
+        self.vetoes: set[AddressableReference] = set()
+        self.uncertain: tuple[AddressableReference, ...] = ()
+        self.absent: set[AddressableReference] | None = None
+        self.refusals: dict[AddressableReference, str] = {}
+        self.failure = ""
+        self.reason = ""
+        self.own_reason: str | None = None
+        self.timed_out = False
+        self.retryable = False
+        self.states: dict[AddressableReference, str] = {}
+        self.homes: dict[AddressableReference, NodeId] = {}
+
+    def enter(self, event: Event, now: float) -> None:
+        """Make the transition for ``event``. Raises :class:`TransactionRefused` if there is none."""
+        following = _NEXT.get((self.phase, event))
+        if following is None:
+            raise TransactionRefused(f"the transaction {self.id} is {self.phase.value}: too late for {event.value}")
+        self.phase = following
+        self.changed = now
+
+    def add(self, operation: TransactionOperation) -> None:
+        """Add an operation. Raises :class:`TransactionRefused` for a duplicate ID or two keys with the same text."""
+        if operation.operation_id in self.operations:
+            raise TransactionRefused(f"duplicate operation ID {quoted(operation.operation_id, 200)}")
+        name = as_text(operation.target_actor)
+        known = self.participants.setdefault(name, operation.target_actor)
+        if known != operation.target_actor:
+            both = f"{known.key!r} and {operation.target_actor.key!r} of {name.addressable_type}"
+            text = f"{both} are the same in a transaction"
+            raise TransactionRefused(f"{text}, which compares actor keys as text: both are {str(name.key)!r}")
+        self.operations[operation.operation_id] = operation
+
+    def agree(self, name: AddressableReference, state: str | None, home: NodeId | None) -> None:
+        """Record a yes vote, with the state that was read and the voter's node, if known."""
+        self.waiting.pop(name, None)
+        if state is not None:
+            self.states[self.participants[name]] = state
+        if home is not None:
+            self.homes[name] = home
+
+    @property
+    def state(self) -> TransactionState:
+        """The externally visible state."""
+        # A heuristic failure takes precedence, because it needs an operator.
+        if self.failure:
+            return TransactionState(StateKind.FAILED, self.failure)
+        if self.timed_out:
+            return TransactionState(StateKind.TIMED_OUT, self.reason)
+        return TransactionState(_STATES[self.phase], self.reason or None)
+
+    @property
+    def due(self) -> float:
+        """The time of the next timeout or resend."""
+        return min(self.deadline, self.resend) if self.phase is Phase.PREPARING else self.resend
+
+    def message(self) -> Prepare | Commit | Abort:
+        """Return the message of the current phase."""
+        if self.phase is Phase.PREPARING:
+            return Prepare(self.id, tuple(self.operations.values()), self.timeout)
+        return Commit(self.id) if self.phase is Phase.COMMITTING else Abort(self.id, self.reason)
+
+    def outgoing(self) -> Outgoing:
+        """Return the current message, addressed to the participants that have not responded."""
+        return Outgoing(self.message(), tuple(self.waiting.values()))
+
+    def news(self, *, final: bool) -> News:
+        """Return the notification for the committing caller."""
+        return News(self.id, self.state, final, self.retryable, self.states)
+
+    def __repr__(self) -> str:
+        return f"<Transaction {self.id} {self.phase.value}, {len(self.waiting)} of {len(self.participants)} missing>"

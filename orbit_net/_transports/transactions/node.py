@@ -1,0 +1,278 @@
+"""Assembles a node's two-phase commit components: message sender, participants, coordinator and gRPC service."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Self
+
+import anyio.lowlevel
+
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, entered_twice, opening
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.extras import install_command
+from orbit_net._base.public import set_module
+from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._transports.common.folder_owner import check_owner
+from orbit_net._transports.common.wal.folders import TRANSACTIONS, check_folder
+from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator, engine_of
+from orbit_net._transports.transactions.participating.participants import DurableParticipants, host_of
+from orbit_net._transports.transactions.placement.check import PlacementCheck
+from orbit_net._transports.transactions.placement.custody import Inventory
+from orbit_net._transports.transactions.postgres.participant import PostgresParticipant
+from orbit_net._transports.transactions.sending.grpc_transport import GrpcTransactionMessageSender, messenger_of
+from orbit_net._transports.transactions.serving.service import TransactionService
+from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
+from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._transports.transactions.transaction_id import reference_of
+from orbit_net.errors import ConfigurationError, TransactionRefused
+from orbit_net.server import ServerSettings
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._rpc.client.balancer.config import Balancing
+    from orbit_net._transports.common.directory.resolver import NodeResolver
+    from orbit_net._transports.common.feature_settings import ParticipantConfig, TransactionConfig
+    from orbit_net._transports.transactions.behaviour import Behaviour
+    from orbit_net._transports.transactions.storage.log import DecisionLog, VoteLog
+    from orbit_net.client import ConnectionPool, OutgoingCall, TlsConfig, TransportConfig
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.security import ClusterSecurity
+
+
+@set_module("orbit_net.transactions")
+class TransactionNode(Openable):
+    """The two-phase commit components of one node: coordinator, participants, message sender and gRPC service.
+
+    Add its ``service`` to a gRPC server. If you pass a ``transport``, give that server
+    ``settings=node.server_settings``.
+
+    Enter the node with ``async with`` before the server listens: that recovers the logs, and migrates SQLite logs. A
+    directory with unknown files and no logs is rejected. One that another node has used logs a warning.
+
+    The node refuses to open if the ``cached_owner`` of ``resolver`` places a stored state on another node; see
+    :func:`move_states`. Actor types that the program places with ``node=`` are exempt. A static resolver that does not
+    list this node yet is checked later, and an error is logged.
+
+    Args:
+        node_id: This node's ID.
+        resolver: Finds each actor's node and that node's address.
+        directory: Where the logs are stored. Without it they are kept in memory.
+        log: The coordinator's log, instead of the one in ``directory``.
+        votes: The participants' log, instead of the one in ``directory``.
+        config: Timeouts and limits of the coordinator.
+        participant_config: Timeouts and limits of the participants.
+        transport: Connection settings of the sender.
+        pool: An existing connection pool for the sender.
+        balancing: Load balancing policy of the sender.
+        tls: TLS settings of the sender.
+        interceptors: Client interceptors of the sender.
+        security: Node authentication, with its own TLS settings. With a shared secret, also serve ``security.service``.
+            With ``pool``, give that pool ``security.tls`` and ``security.prover(node_id)``.
+        shared_log: The connection string of a PostgreSQL database for the coordinator's log, which needs the extra
+            ``postgres``. Several processes may then share the node's ID and address. They have no ``directory``, and
+            can host only a :class:`PostgresParticipant`.
+
+    Example::
+
+        node = TransactionNode(NodeId("n1"), resolver, directory="/var/lib/orbit")
+        node.register("BankAccount", BankAccount())
+        async with node, Server([node.service]) as server:
+            await server.serve("0.0.0.0:50051", background=[node.wait_stopped])
+    """
+
+    _served_as = "node.service"
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        resolver: NodeResolver,
+        *,
+        directory: Path | str | None = None,
+        log: DecisionLog | None = None,
+        votes: VoteLog | None = None,
+        config: TransactionConfig | None = None,
+        participant_config: ParticipantConfig | None = None,
+        transport: TransportConfig | None = None,
+        pool: ConnectionPool | None = None,
+        balancing: Balancing | None = None,
+        tls: TlsConfig | None = None,
+        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        security: ClusterSecurity | None = None,
+        shared_log: str | None = None,
+    ) -> None:
+        if shared_log is not None and any(each is not None for each in (directory, log, votes)):
+            raise ConfigurationError("a node with shared_log stores nothing itself: omit directory, log and votes")
+        self._resolver = resolver
+        folder = None if directory is None else Path(directory)
+        self._folder = folder if log is None or votes is None else None
+        if log is None:
+            log = MemoryLog() if folder is None else DiskLog(folder / "decisions")
+        if votes is None:
+            votes = MemoryVoteLog() if folder is None else DiskVoteLog(folder / "votes")
+        self.node_id = node_id
+        self.sender = GrpcTransactionMessageSender(
+            node_id,
+            resolver,
+            transport,
+            pool=pool,
+            balancing=balancing,
+            tls=tls,
+            interceptors=interceptors,
+            security=security if pool is None else None,
+        )
+        """Sends transaction messages to other nodes, through its ``pool``."""
+        self.participants = DurableParticipants(node_id, self.sender, log=votes, config=participant_config)
+        """The participants that this node hosts, with their states and votes."""
+        if shared_log is None:
+            self.coordinator = TransactionCoordinator(node_id, self.sender, log=log, config=config)
+            """Runs transactions, as with ``transact()``, ``attempts()`` and ``snapshot()``."""
+        else:
+            self.coordinator = _replica(node_id, self.sender, shared_log, config)
+        self.service = TransactionService(
+            node_id,
+            self.participants,
+            coordinator=self.coordinator,
+            sender=self.sender,
+            resolver=resolver,
+            security=security,
+        )
+        """The gRPC service that other nodes call. It also lists and resolves the transactions that are in doubt."""
+        self._branch_recovery = self.service._branch_recovery  # noqa: SLF001 - not public
+        if shared_log is not None:
+            host_of(self.participants).is_on_replica = True
+            messenger = messenger_of(self.sender)
+            assert messenger is not None
+            messenger.deliver_in_process(self.service._broadcast_in_process)  # noqa: SLF001
+        self._opened = False
+        self._has_started = False
+        self._stopped = Signal()
+
+    @property
+    def server_settings(self) -> ServerSettings:
+        """The gRPC server settings that accept the message size and keepalive pings of the transaction sender."""
+        return ServerSettings.matching(self.sender.pool.config)
+
+    def register(self, actor_type: str, behaviour: Behaviour | PostgresParticipant) -> None:
+        """Register the transaction logic of an actor type on this node, or the database that has its data.
+
+        Raises :class:`ConfigurationError` if the type is already registered.
+        """
+        instance("actor_type", actor_type, str, optional=False)
+        recovery = self._branch_recovery
+        has_databases = recovery.databases is not None or isinstance(behaviour, PostgresParticipant)
+        if has_databases and actor_type and recovery.hosted.find(reference_of(actor_type, "")) is not None:
+            raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
+        if not isinstance(behaviour, PostgresParticipant):
+            self.participants.register(actor_type, behaviour)
+            return
+        from orbit_net._transports.transactions.serving.databases import Databases  # noqa: PLC0415 - rarely used
+
+        if recovery.databases is None:
+            recovery.databases = Databases(self.participants)
+        recovery.databases.register(actor_type, behaviour)
+        if self._has_started and self.participants.serving:
+            self._start_scanning()
+
+    def _start_scanning(self) -> None:
+        self._branch_recovery.start_scanning(host_of(self.participants).driver.tasks)
+
+    def state(self, reference: AddressableReference) -> Any:
+        """Return the committed state of an actor of this node."""
+        databases = self._branch_recovery.databases
+        if databases is not None and self.participants.find(reference) is None and databases.find(reference):
+            raise TransactionRefused(f"{reference} has its data in a database: query that instead")
+        return self.participants.state(reference)
+
+    async def open(self) -> Self:
+        """Start the node's transaction message sender, participants and coordinator, and recover their logs.
+
+        After an error, the node is left closed.
+
+        Raises:
+            StorageError: A log cannot be opened.
+            ConfigurationError: The resolver places a stored state on another node, another node reports that a move has
+                put this node's states into another folder, or the database of a :class:`PostgresParticipant` responds
+                but cannot be used.
+        """
+        self._bind_loop()
+        if self._opened:
+            raise entered_twice("a node")
+        self._opened = True
+        try:
+            # Each part uses the earlier ones during recovery, so they open in this order and close in reverse.
+            with opening("a transaction node"):
+                if self._folder is not None:
+                    await run_to_completion(check_folder, self._folder, TRANSACTIONS)
+                if self._branch_recovery.databases is not None:
+                    await self._branch_recovery.databases.check()
+                await self.sender.open()
+                await self.participants.open()
+                placement = PlacementCheck(self.node_id, self._resolver, Inventory(self.participants))
+                await placement.verify()  # before the coordinator resends its decisions to the wrong nodes
+                await self.coordinator.open()
+                if self._folder is not None:
+                    await run_to_completion(check_owner, self._folder, self.node_id)
+                placement.start()
+                self._start_scanning()
+        except BaseException:
+            await self.aclose()
+            raise
+        self._has_started = True
+        return self
+
+    async def wait_stopped(self) -> None:
+        """Wait until the node is closed or one of its logs has failed, after which only a restart helps.
+
+        With ``server.serve(address, background=[node.wait_stopped])``, such a failure drains and ends the server.
+
+        Raises:
+            StorageError: The coordinator's or the participants' log failed.
+            ConfigurationError: The node was not opened.
+        """
+        await anyio.lowlevel.checkpoint()
+        self._check_loop("a transaction node")
+        if not self._has_started:
+            raise ConfigurationError("the transaction node is not open: enter it with 'async with' first")
+        drivers = engine_of(self.coordinator).driver, host_of(self.participants).driver
+        for driver in drivers:
+            driver.stopped = self._stopped
+        while all(driver.serving for driver in drivers):  # an outage of a shared log is no stop
+            await self._stopped.wait()
+        failure = self.coordinator.failure or self.participants.failure
+        if failure is not None:
+            raise failure
+
+    async def aclose(self) -> None:
+        """Close the node's transaction coordinator, participants and message sender, in this order."""
+        self._check_loop("a transaction node")
+        await close_in_turn(
+            self.coordinator.aclose, self.participants.aclose, self._close_databases, self.sender.aclose
+        )
+
+    async def _close_databases(self) -> None:
+        if self._branch_recovery.databases is not None:
+            await self._branch_recovery.databases.aclose()
+
+    def __repr__(self) -> str:
+        return f"<TransactionNode {self.node_id}: {self.coordinator!r}, {self.participants!r}>"
+
+
+def _replica(
+    node_id: NodeId, sender: GrpcTransactionMessageSender, url: object, config: TransactionConfig | None
+) -> TransactionCoordinator:
+    if not isinstance(url, str):
+        raise invalid_argument("shared_log", url, "a PostgreSQL connection string", secret=True)
+    if not url.strip():  # an unset variable must not select libpq's default database
+        raise ConfigurationError("shared_log is empty; it must be a PostgreSQL connection string")
+    try:
+        from orbit_net._transports.transactions.replicas.coordinator import (  # noqa: PLC0415 - rarely used
+            CoordinatorReplica,
+            SharedLogCoordinator,
+        )
+        from orbit_net._transports.transactions.replicas.postgres_log import PostgresLog  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError as error:
+        raise ConfigurationError(f"shared_log needs {error.name}: {install_command('postgres')}") from None
+    return SharedLogCoordinator(CoordinatorReplica(node_id, sender, PostgresLog(url, node_id), config=config))

@@ -1,0 +1,614 @@
+"""Drives the built-in participants of a node: connects their state machine to their log and their coordinators."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
+
+import anyio
+
+from orbit_net._base.aio.failing_loops import checkpoint_failures
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.user_errors import reraise_fatal, reraise_for_caller
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
+from orbit_net._base.observe.topics import observed
+from orbit_net._base.validation import instance
+from orbit_net._rpc.call_variables import outside_call
+from orbit_net._transports.common.feature_settings import ParticipantConfig
+from orbit_net._transports.transactions.behaviour import check_behaviour
+from orbit_net._transports.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED
+from orbit_net._transports.transactions.core.messages import (
+    Abort,
+    Acknowledge,
+    Commit,
+    Prepare,
+    QueryStatus,
+    StateKind,
+    StatusResponse,
+    TransactionState,
+    TransactionVote,
+    Vote,
+)
+from orbit_net._transports.transactions.core.operations import converted_key
+from orbit_net._transports.transactions.core.participant import ParticipantCore
+from orbit_net._transports.transactions.core.refusals import no_vote
+from orbit_net._transports.transactions.core_driver import CoreDriver
+from orbit_net._transports.transactions.participating.key_forms import KeyForms
+from orbit_net._transports.transactions.participating.log_check import OTHER_LOG, LogCheck
+from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator
+from orbit_net._transports.transactions.sending.manual import UNDECIDED
+from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
+from orbit_net._transports.transactions.storage.journal import check_log
+from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._transports.transactions.transaction_id import NIL_UUID, as_text, find_id
+from orbit_net.errors import (
+    ClusterError,
+    ConfigurationError,
+    InvocationFailed,
+    OrbitError,
+    StorageError,
+    TransactionRefused,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+
+    from orbit_net._transports.transactions.behaviour import Behaviour
+    from orbit_net._transports.transactions.core.effects import Effects, Outgoing
+    from orbit_net._transports.transactions.core.messages import TransactionMessage, TransactionOperation
+    from orbit_net._transports.transactions.core.records import Voted, VoteRecord
+    from orbit_net._transports.transactions.storage.log import VoteLog
+    from orbit_net._transports.transactions.transaction_id import TransactionId
+    from orbit_net._transports.transactions.transport import TransactionMessageSender
+    from orbit_net.model import AddressableReference, Key, NodeId
+
+    Take: TypeAlias = Callable[[TransactionMessage | None], None]
+
+_log = logging.getLogger("orbit_net.transactions")
+
+
+class Admission(Protocol):
+    """Decides whether a node may use its vote log. The ``check`` methods raise :class:`TransactionRefused`."""
+
+    @property
+    def verified(self) -> bool:
+        """Whether the log is known to be the one that the cluster expects on this node."""
+
+    async def wait_verified(self) -> None:
+        """Wait a limited time for a verification that is in progress."""
+
+    async def wait_resumed(self) -> None:
+        """Wait until a transaction may begin. Always a checkpoint."""
+
+    def check_state(self, actor: AddressableReference) -> None:
+        """Check that the program may read the actor's state from this node's log."""
+
+    def check_read(self, actor: AddressableReference) -> None:
+        """Check that the actor's state may be read here."""
+
+    def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
+        """Check that the actor may vote here."""
+
+
+class Reply:
+    """A pending response. Its callback is called once, with the response or with None if there will be none."""
+
+    __slots__ = ("_open", "_take")
+
+    def __init__(self, waiting: dict[Reply, None], take: Take) -> None:
+        self._open = waiting
+        self._take = take
+        waiting[self] = None
+
+    @property
+    def awaited(self) -> bool:
+        """Whether the response is still awaited."""
+        return self in self._open
+
+    def tell(self, message: TransactionMessage | None) -> None:
+        """Deliver the response, unless it is no longer awaited."""
+        if self in self._open:
+            del self._open[self]
+            self._take(message)
+
+    def drop(self) -> None:
+        """Stop waiting for the response."""
+        self._open.pop(self, None)
+
+
+class Replies:
+    """All pending responses, including the votes of transactions that wait for a lock."""
+
+    __slots__ = ("_open", "_turns")
+
+    def __init__(self) -> None:
+        self._open: dict[Reply, None] = {}
+        self._turns: dict[tuple[TransactionId, AddressableReference], list[Reply]] = {}
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def __iter__(self) -> Iterator[Reply]:
+        return iter(self._open)
+
+    def add(self, take: Take) -> Reply:
+        """Register ``take`` to be called once, with a response or None."""
+        return Reply(self._open, take)
+
+    def wait_turn(self, transaction_id: TransactionId, actor: AddressableReference, reply: Reply) -> None:
+        """Complete ``reply`` with the actor's vote once it gets the lock. A duplicate Prepare adds another reply."""
+        self._turns.setdefault((transaction_id, actor), []).append(reply)
+
+    def give_turn(self, vote: Vote) -> bool:
+        """Deliver a delayed vote to its pending replies, and return whether there were any."""
+        replies = [reply for reply in self._turns.pop((vote.transaction_id, vote.participant), ()) if reply.awaited]
+        for reply in replies:
+            reply.tell(vote)
+        return bool(replies)
+
+    def end(self) -> None:
+        """Complete all pending replies with None."""
+        self._turns.clear()
+        for reply in list(self._open):
+            reply.tell(None)
+
+    def __repr__(self) -> str:
+        return f"<Replies, {len(self._open)} awaited>"
+
+
+def _emit_recovered(node: NodeId, votes: Iterable[Voted]) -> None:
+    """Emit an event for each vote that is in doubt after a restart."""
+    if observed.transactions is not None:
+        from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
+
+        for vote in votes:
+            emit_phase("participant", "recover", vote.transaction_id, node, (vote.actor,))
+
+
+def observed_answer(
+    core: ParticipantCore, actor: AddressableReference, order: Prepare | Commit | Abort, take: Take
+) -> Callable[[TransactionMessage], None]:
+    """Wrap ``take`` so that it also emits an event for the response. Call this before executing ``order``."""
+    if observed.transactions is None:
+        return take
+    from orbit_net._transports.transactions.phase_stats import with_event  # noqa: PLC0415 - loaded only when observed
+
+    return with_event(core, actor, order, take)
+
+
+def _emit_unrequested(core: ParticipantCore, message: TransactionMessage) -> None:
+    """Emit the event for a delayed vote, or for a decision that came from a query or an operator."""
+    if observed.transactions is not None:
+        from orbit_net._transports.transactions.phase_stats import emit_response  # noqa: PLC0415 - loaded only when observed
+
+        emit_response(core, message)
+
+
+_MAX_IN_FLIGHT = 1_000
+"""Maximum messages in flight to coordinators. A dropped one is repeated later."""
+
+
+class ParticipantHost(Openable):
+    """Implements :class:`~orbit_net.transactions.DurableParticipants`, which documents the methods of the same name.
+
+    The node's other parts call it directly.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        sender: TransactionMessageSender | None = None,
+        *,
+        log: VoteLog | None = None,
+        config: ParticipantConfig | None = None,
+    ) -> None:
+        self.node_id = node_id
+        instance("config", config, ParticipantConfig)
+        if log is not None:
+            check_log(log, "a VoteLog, such as DiskVoteLog(folder)", (DiskLog, MemoryLog))
+        self.config = config or ParticipantConfig()
+        self._behaviours: dict[str, Behaviour] = {}
+        on_state = partial(_warn_of_converted_key, set())
+        self.core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed, on_state)
+        self._sender = sender
+        self.log = MemoryVoteLog() if log is None else log
+        self.driver: CoreDriver[VoteRecord] = CoreDriver(
+            "a set of participants",
+            self.core,
+            self.log,
+            send=self._send,
+            failed=lambda _: self._calls.end(),
+        )
+        self._key_forms = KeyForms(node_id, sender, self.driver.tasks)
+        core = self.core
+        self._log_check = LogCheck(node_id, sender, self.driver.tasks, lambda: bool(core.states))
+        self._is_recovered = isinstance(self.log, MemoryVoteLog) and not self.log.writes  # nothing to recover
+        self._warned: set[TransactionId] = set()
+        self._calls = Replies()
+        self._failures = KeyedLogRateLimiter()
+        self.types: Collection[str] = self._behaviours
+        """The registered actor types."""
+        self.admission: Admission | None = None
+        self.is_on_replica = False
+        """Whether several processes share the node's ID, so that none may keep states."""
+
+    def admit_with(self, admission: Admission) -> None:
+        """Have ``admission`` decide on each vote and read."""
+        self.admission = admission
+        self.core.admit_with(admission.check_vote)
+
+    def register(self, actor_type: str, behaviour: Behaviour) -> None:
+        """Add the transaction logic of an actor type."""
+        instance("actor_type", actor_type, str, optional=False)
+        if self.is_on_replica:
+            raise ConfigurationError(
+                f"a node with shared_log cannot host {actor_type!r}: each process would have its own states. Register "
+                "it on a node with a directory, or use a PostgresParticipant"
+            )
+        # A second behaviour would read states that the first has written.
+        if actor_type in self._behaviours:
+            raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
+        check_behaviour(behaviour)
+        self._behaviours[actor_type] = behaviour
+
+    # --- lifecycle -------------------------------------------------------------------------------
+
+    async def open(self) -> Self:
+        """Recover the log, and query the coordinators of in-doubt transactions."""
+        self._bind_loop()
+        stored = await self.driver.open()
+        # Each of these locks its actor until the coordinator responds.
+        if stored.votes:
+            _log.info("%s recovered %d in-doubt votes from its log", self.node_id, len(stored.votes))
+        self.driver.do(self.core.recover(stored, anyio.current_time()))
+        self._is_recovered = True
+        directory = local_directory(self.log)
+        if directory is not None:
+            assert isinstance(self.log, DiskVoteLog)
+            is_verified_elsewhere = self.admission is not None
+            self._log_check.start(directory, 0 if is_verified_elsewhere else self.log.log_id)
+        _emit_recovered(self.node_id, stored.votes)
+        return self
+
+    async def aclose(self) -> None:
+        """Stop processing requests, and close the log."""
+        self._check_loop("a transaction participant")
+        self.driver.stop()
+        self._calls.end()
+        await self.driver.close()
+
+    def _check(self) -> None:
+        self._check_loop("a transaction participant")
+        if self.driver.serving:
+            return
+        failure = self.driver.failure
+        if failure is not None:
+            raise StorageError(f"the transaction participants of {self.node_id} have failed: {failure}") from failure
+        raise ConfigurationError("the transaction participants are not open: use them inside 'async with'")
+
+    async def verify_log(self) -> None:
+        """Raise :class:`ConfigurationError` if another node reports that this node's states are in another folder."""
+        await self._log_check.check_all(self._behaviours)
+        if self._log_check.refusal is not None:
+            raise ConfigurationError(self._log_check.refusal)
+
+    # --- actors ----------------------------------------------------------------------------------
+
+    def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
+        """Return the actors that have prepared a transaction or retain its outcome, the committed ones first."""
+        committed = TransactionState(StateKind.COMMITTED)
+        actors = self.core.actors_of(transaction_id)
+        return sorted(actors, key=lambda actor: self.core.status(actor, transaction_id) != committed)
+
+    def state(self, reference: AddressableReference) -> Any:
+        """Return a copy of an actor's committed state."""
+        if not self._is_recovered:
+            raise ConfigurationError(
+                f"cannot read the state of {reference} before its log is open: enter the node with 'async with' first"
+            )
+        admission = self.admission
+        if admission is not None:
+            admission.check_state(reference)
+        if self._log_check.refusal is not None:
+            raise TransactionRefused(self._log_check.refusal)
+        return self.core.state(reference)
+
+    @checkpoint_failures
+    async def read(self, actor: AddressableReference) -> str:
+        """Return an actor's committed state as JSON, once it is durable."""
+        admission = self.admission
+        if admission is not None:
+            await admission.wait_verified()
+            admission.check_read(actor)
+        self._check()
+        if self._log_check.is_due(actor.addressable_type):
+            await self._log_check.check(actor.addressable_type)
+            if self._log_check.refusal is not None:
+                raise TransactionRefused(self._log_check.refusal)
+            self._check()
+        text = self.core.text(actor)
+        await self.driver.sync()
+        return text
+
+    def submit(
+        self,
+        actor: AddressableReference,
+        order: Prepare | Commit | Abort,
+        take: Callable[[TransactionMessage | None], None],
+        now: float | None = None,
+    ) -> Reply:
+        """Process a coordinator's Prepare, Commit or Abort for an actor without waiting; a callback gets the reply.
+
+        Args:
+            actor: The participant.
+            order: The request.
+            take: Called with the durable vote or acknowledgement, or with None if the log fails or closes first.
+            now: The event loop's time, if the caller already has it.
+
+        Raises:
+            StorageError: The log has already failed.
+        """
+        self._check()
+        reply, identity = self._calls.add(take), order.transaction_id
+        answer = observed_answer(self.core, actor, order, reply.tell)
+        now = anyio.current_time() if now is None else now  # shared by the requests of one frame
+        if isinstance(order, Prepare):
+            effects = self.core.prepare(actor, identity, order.operations, now)
+            if not effects.after:  # the actor is locked; the core votes by the lock timeout at the latest
+                self._calls.wait_turn(identity, as_text(actor), reply)
+                self.driver.do(effects)
+                return reply
+        elif isinstance(order, Commit):
+            effects = self._release(self.core.commit, actor, identity, now)
+        else:
+            effects = self._release(self.core.abort, actor, identity, order.reason, now)
+        self.driver.reply(effects, answer)
+        return reply
+
+    def _release(self, decide: Callable[..., Effects[VoteRecord]], *args: Any) -> Effects[VoteRecord]:
+        """Apply a decision outside the current call, because it runs the operations that have waited for the lock."""
+        with outside_call():
+            return decide(*args)
+
+    @checkpoint_failures
+    async def prepare(
+        self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]
+    ) -> TransactionVote:
+        """Prepare operations on an actor and return its vote."""
+        answer = await self._carry_out(actor, Prepare(transaction_id, tuple(operations)))
+        assert isinstance(answer, Vote)
+        return answer.vote
+
+    def needs_queries(self, actor: AddressableReference) -> bool:
+        """Return whether a vote for an actor in text form depends on other nodes; see :meth:`prepare_at_home`."""
+        return self._log_check.is_due(actor.addressable_type) or bool(self._other_homes(actor))
+
+    def _other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
+        """Return the nodes to ask before a vote for an actor in text form; see :mod:`.key_forms`."""
+        return {} if actor in self.core.states else self._key_forms.other_homes(actor)
+
+    async def prepare_at_home(
+        self,
+        actor: AddressableReference,
+        transaction_id: TransactionId,
+        operations: Sequence[TransactionOperation],
+        timeout: float,
+    ) -> TransactionVote:
+        """Do what :meth:`prepare` does, but vote no if other nodes report that the actor's state is elsewhere.
+
+        It may be in another folder of this node, or on another node under another form of its key.
+        """
+        admission = self.admission
+        if admission is not None and not admission.verified:
+            await admission.wait_verified()  # until then the directory names no nodes
+        if self._log_check.is_due(actor.addressable_type):
+            self._check()
+            await self._log_check.check(actor.addressable_type, timeout)
+            if self._log_check.refusal is not None and self.core.status(actor, transaction_id) is None:
+                return no_vote(self._log_check.refusal)
+        homes = self._other_homes(actor)
+        # A duplicate must get the same vote as the original.
+        if not homes or self.core.status(actor, transaction_id) is not None:
+            return await self.prepare(actor, transaction_id, operations)
+        self._check()
+        with self._key_forms.checking(actor):
+            objection = await self._key_forms.objection(actor, homes, timeout)
+            if objection is not None and self.core.status(actor, transaction_id) is None:
+                return objection
+            return await self.prepare(actor, transaction_id, operations)
+
+    def _usage(self, actor: AddressableReference) -> TransactionState:
+        """Return COMMITTED if the actor has a state on this node, PREPARED if it may get one, and otherwise UNKNOWN."""
+        if actor in self.core.states:
+            return TransactionState(StateKind.COMMITTED)
+        is_in_use = self.core.is_locked(actor) or self._key_forms.is_checking(actor)
+        return TransactionState(StateKind.PREPARED if is_in_use else StateKind.UNKNOWN)
+
+    @checkpoint_failures
+    async def commit(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
+        """Commit a transaction on an actor, and return once that is durable."""
+        _check_done(await self._carry_out(actor, Commit(transaction_id)))
+
+    @checkpoint_failures
+    async def abort(self, actor: AddressableReference, transaction_id: TransactionId, reason: str) -> None:
+        """Abort a transaction on an actor."""
+        _check_done(await self._carry_out(actor, Abort(transaction_id, reason)))
+
+    async def _carry_out(self, actor: AddressableReference, order: Prepare | Commit | Abort) -> TransactionMessage:
+        """Execute a request and wait for its response. Raises :class:`StorageError` if the log fails or closes."""
+        admission = self.admission
+        if admission is not None and not admission.verified:
+            await self._wait_verified(admission, actor, order)
+        answers: list[TransactionMessage | None] = []
+        done = anyio.Event()
+
+        def take(answer: TransactionMessage | None) -> None:
+            answers.append(answer)
+            done.set()
+
+        reply = self.submit(actor, order, take)
+        try:
+            await done.wait()
+        finally:
+            reply.drop()
+        [answer] = answers
+        if answer is None:
+            self._check()
+            raise StorageError(f"the transaction participants of {self.node_id} were closed")
+        return answer
+
+    async def _wait_verified(
+        self, admission: Admission, actor: AddressableReference, order: Prepare | Commit | Abort
+    ) -> None:
+        if isinstance(order, Prepare):
+            await admission.wait_verified()
+        elif isinstance(order, Commit) and self.core.status(actor, order.transaction_id) is None:
+            # The vote may be in a log that comes back. A refusal would make the coordinator drop its decision.
+            raise InvocationFailed(
+                f"{self.node_id} cannot commit {order.transaction_id} yet: it has no vote for it, and its "
+                "participant log is not verified as the one that the cluster expects"
+            )
+
+    @checkpoint_failures
+    async def resolve(
+        self, transaction_id: TransactionId | str, *, commit: bool, reason: str = "operator decision"
+    ) -> None:
+        """Force the outcome of an in-doubt transaction, unless its coordinator reports one."""
+        self._check()
+        transaction_id = find_id(transaction_id, self.core.in_doubt_transactions)
+        if transaction_id not in self.core.in_doubt_transactions:
+            raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
+        reply = None
+        if self._sender is not None:
+            reply = await self._ask(self._sender, transaction_id.coordinator, QueryStatus(transaction_id))
+        # A refused commit without a log ID, as from a log of format 1, is reported as FAILED and never resent.
+        inconclusive = (StateKind.UNKNOWN, StateKind.FAILED) if commit else (StateKind.UNKNOWN,)
+        if isinstance(reply, StatusResponse) and reply.state.kind not in inconclusive:
+            self._on_status(reply)
+            raise TransactionRefused(
+                f"the outcome of {transaction_id} was not forced, because its coordinator responded and reports: "
+                f"{reply.state}"
+            )
+        if transaction_id not in self.core.in_doubt_transactions:  # it finished in the meantime
+            raise TransactionRefused(f"{transaction_id} is not in doubt on {self.node_id}")
+        kind = StateKind.COMMITTED if commit else StateKind.ABORTED
+        state = TransactionState(kind, reason)
+        effects = self._release(self.core.on_status, transaction_id, state, anyio.current_time())
+        # Persist an abort too: after a crash, no coordinator would repeat it.
+        self.driver.do(replace(effects, records=effects.records + effects.lazy, lazy=()))
+        await self.driver.sync()
+        _log.warning(
+            "in-doubt transaction %s was forced to %s on %s without its coordinator (heuristic decision): %s",
+            transaction_id,
+            kind.name,
+            self.node_id,
+            reason,
+        )
+
+    @checkpoint_failures
+    async def status(self, actor: AddressableReference, transaction_id: TransactionId) -> TransactionState | None:
+        """Return a transaction's durable state at one actor, or None if the actor has no record of it."""
+        self._check()
+        if transaction_id.id == NIL_UUID and not transaction_id.created_at:
+            log_id = transaction_id.log_id
+            if log_id and await self._log_check.objects_to(transaction_id.coordinator, log_id):
+                return OTHER_LOG
+            return self._usage(as_text(actor))
+        state = self.core.status(actor, transaction_id)
+        await self.driver.sync()
+        return state
+
+    # --- coordinators ----------------------------------------------------------------------------
+
+    def _send(self, outgoing: Outgoing) -> None:
+        """Send a message to a coordinator unless a copy is in flight. A vote goes to its pending request, if any."""
+        message, node = outgoing.message, outgoing.node
+        _emit_unrequested(self.core, message)
+        if isinstance(message, Vote) and self._calls.give_turn(message):
+            return
+        # A query is per transaction, an acknowledgement per transaction and actor.
+        key: tuple[object, ...] = (type(message), message.transaction_id, getattr(message, "participant", None))
+        if self._sender is None or node is None or self.driver.under_way >= _MAX_IN_FLIGHT:
+            return
+        if not self.driver.in_flight(key):
+            self.driver.ask((key,), partial(self._ask, self._sender, node, message), partial(self._on_answer, message))
+
+    async def _ask(
+        self, sender: TransactionMessageSender, node: NodeId, message: TransactionMessage
+    ) -> TransactionMessage | None:
+        try:
+            reply = await ask_coordinator(sender, node, message)
+        except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the message is repeated later
+            self._not_reached(node, message, error)
+            return None
+        self._failures.reset(node)
+        return reply
+
+    def _on_answer(self, message: TransactionMessage, reply: TransactionMessage | None) -> None:
+        if isinstance(reply, StatusResponse):
+            self._on_status(reply)
+        if isinstance(message, QueryStatus):
+            self._warn_of_doubt(message.transaction_id, reply)
+
+    def _on_status(self, reply: StatusResponse) -> None:
+        # A program's own sender may pass on what the coordinator tells applications.
+        state = PRESUMED_ABORTED if reply.state == FORGOTTEN else reply.state
+        self.driver.do(self._release(self.core.on_status, reply.transaction_id, state, anyio.current_time()))
+
+    def _warn_of_doubt(self, identity: TransactionId, reply: TransactionMessage | None) -> None:
+        """Log a warning with a remedy, once, for a transaction that is unlikely to resolve by itself."""
+        state = reply.state if isinstance(reply, StatusResponse) else None
+        lost = state is not None and state.kind is StateKind.UNKNOWN and state != FORGOTTEN
+        if identity in self._warned or state == UNDECIDED or not (lost or self.core.is_left_alone(identity)):
+            return
+        self._warned = {identity, *self._warned.intersection(self.core.in_doubt_transactions)}
+        _log.warning(
+            "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the outcome on the other "
+            "participants with participants.status(), and finish it here with participants.resolve(). On an "
+            "OrbitNode, use 'orbit-net tx outcome' and 'orbit-net tx resolve', and on an EmbeddedNode resolve_lost()",
+            identity,
+            self.node_id,
+            "does not respond" if state is None else f"reports {state}",
+            "Check" if lost else "Restart it with its log; if that is impossible, check",
+        )
+
+    def _not_reached(self, node: NodeId, message: TransactionMessage, error: BaseException) -> None:
+        """Log a failure to reach a coordinator."""
+        now = anyio.current_time()
+        if not isinstance(error, OrbitError):
+            reraise_for_caller(error)
+            level = self._failures.level(None, now, logging.ERROR)
+            _log.log(level, "transaction sender %r failed", self._sender, exc_info=error)
+            return
+        # A node that is down will return, but one that the directory does not list may not. Its transactions keep their
+        # locks until an operator resolves them, so that case is a warning.
+        level = self._failures.level(node, now) if isinstance(error, ClusterError) else logging.DEBUG
+        _log.log(level, "failed to send %s to %s: %r", type(message).__name__, node, error)
+
+    def __repr__(self) -> str:
+        return f"<ParticipantHost of {self.node_id} {self.driver.state}>"
+
+
+def _check_done(message: TransactionMessage) -> None:
+    assert isinstance(message, Acknowledge)
+    if not message.success:
+        raise TransactionRefused(message.error or "no reason given")
+
+
+def _warn_of_converted_key(warned: set[str], actor: AddressableReference, state: Any, text: str) -> None:
+    """Warn once per actor type. A no vote would break the programs that only write such keys."""
+    if actor.addressable_type not in warned and (key := converted_key(state, text)) is not None:
+        warned.add(actor.addressable_type)
+        _log.warning(
+            "a state of the actor type %r has the key %s, which JSON stores as a string. The next apply() will not "
+            "find that key, and may overwrite its value: use strings as keys",
+            actor.addressable_type,
+            key,
+        )
+
+
+def _behaviour_failed(actor: AddressableReference, error: BaseException) -> None:
+    reraise_fatal(error)
+    _log.error("the transaction behaviour of %s raised an exception", actor, exc_info=error)

@@ -1,0 +1,10 @@
+"""Shorter waits before a node logs or changes its readiness. The nodes have real sockets, so time is real too."""
+
+import pytest
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr("orbit_net._node.group._INTERVAL", 0.02)
+    monkeypatch.setattr("orbit_net._node.group._FOUNDING_TIME", 0.1)
+    monkeypatch.setattr("orbit_net._base.log.rate_limit.PASSING", 0.05)

@@ -1,0 +1,94 @@
+"""The keys that a ``ReplicatedKeyValue`` takes, and the cost of its reads to the event loop."""
+
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from enum import StrEnum
+from uuid import UUID
+
+import anyio
+import pytest
+from anyio.lowlevel import checkpoint
+
+from orbit_net._base.observe.topics import stopwatch
+from orbit_net._transports.raft.key_value import store as keyvalue
+from orbit_net.errors import EncodeError
+from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue
+from support.raft_in_memory import A, memory_cluster
+
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+
+
+@asynccontextmanager
+async def node_with(store):
+    async with memory_cluster(()) as cluster:
+        await cluster.start(A, [A], state_machine=store)
+        yield await cluster.leader()
+
+
+@pytest.mark.parametrize("key", [1042, 1.5, None, True, ("a", 1), b"a", UUID(int=1)], ids=repr)
+async def test_key_that_is_no_string_is_refused_before_it_is_proposed(key):
+    store = KeyValueStore()
+    async with node_with(store) as node:
+        values, last_index = ReplicatedKeyValue(node, store), node.status().last_index
+        with pytest.raises(EncodeError, match=f"key of type {type(key).__name__}"):
+            await values.put(key, "paid")
+        with pytest.raises(EncodeError, match=f"key of type {type(key).__name__}"):
+            await values.compare_and_set(key, None, "paid")
+        assert node.status().last_index == last_index
+        assert await values.get(key) is None
+
+
+async def test_subclass_of_str_is_a_key():
+    key, store = StrEnum("Key", "order").order, KeyValueStore()
+    async with node_with(store) as node:
+        await ReplicatedKeyValue(node, store).put(key, "paid")
+        assert dict(store.values) == {"order": "paid"}
+
+
+async def test_key_that_is_no_string_is_refused_for_a_store_with_its_own_apply_too():
+    class Own(KeyValueStore):
+        def apply(self, index, command):
+            return super().apply(index, command)
+
+    async with node_with(Own()) as node:
+        with pytest.raises(EncodeError, match="key of type int"):
+            await ReplicatedKeyValue(node).put(1042, "paid")
+
+
+@dataclass
+class Catalogue(ReplicatedKeyValue):
+    """Unhashable, like any dataclass that compares its fields."""
+
+    node: RaftConsensus
+    store: KeyValueStore
+
+    def __post_init__(self):
+        super().__init__(self.node, self.store)
+
+
+async def test_slow_copies_for_many_readers_let_other_tasks_run_between_them(monkeypatch):
+    readers, copies, seen = 50, 0, set()
+    detached, now = keyvalue._detached, stopwatch.now
+
+    def slowly(value):
+        nonlocal copies
+        copies += 1
+        return detached(value)
+
+    async def read():
+        assert await catalogue.get("prices") == {"tea": [3]}
+
+    store = KeyValueStore()
+    async with node_with(store) as node:
+        catalogue = Catalogue(node, store)
+        await catalogue.put("prices", {"tea": [3]})
+        with monkeypatch.context() as patch:
+            patch.setattr(keyvalue, "_detached", slowly)
+            patch.setattr(stopwatch, "now", lambda: now() + 0.05 * copies)
+            async with anyio.create_task_group() as tasks:
+                for _ in range(readers):
+                    tasks.start_soon(read)
+                while copies < readers:
+                    seen.add(copies)
+                    await checkpoint()
+    assert len(seen) > readers / 2
