@@ -17,6 +17,7 @@ from orbit_net._transports.common.wal.directory import LogDirectory, checkpoint_
 from orbit_net._transports.common.wal.files import LocalFiles, with_remedy
 from orbit_net._transports.common.wal.high_water_mark import HighWaterMark
 from orbit_net._transports.common.wal.manifest import Manifest, SegmentInfo
+from orbit_net._transports.common.wal.owner import check_owner
 from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
@@ -184,6 +185,10 @@ class RecordLog:
     def log_id(self) -> int:
         """The log's random, permanent ID, or 0 before :meth:`load`."""
         return self._manifest.log_id
+
+    def check_owner(self, node: str, *, is_empty: bool, may_adopt: bool = True) -> None:
+        """Refuse the loaded log if it is another node's, or mark it as that of ``node``. See :mod:`.owner`."""
+        check_owner(self._directory, self.log_id, node, is_empty=is_empty, may_adopt=may_adopt)
 
     @property
     def fresh(self) -> bool:
