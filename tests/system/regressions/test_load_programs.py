@@ -16,7 +16,7 @@ from orbit_net.status import Status
 from orbit_net.testing import ChannelFor
 from support.load import compute
 
-pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.usefixtures("virtual_time")]
 
 GET = "/shop.Shop/Get"
 

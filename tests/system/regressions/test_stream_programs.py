@@ -19,7 +19,7 @@ from orbit_net.server import Server
 from orbit_net.testing import ChannelFor
 from support.timeouts import HANG
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 only_asyncio = pytest.mark.parametrize("anyio_backend", ["asyncio"])
 

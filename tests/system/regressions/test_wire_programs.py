@@ -24,7 +24,7 @@ from orbit_net.proto.google.protobuf import FieldMask
 from orbit_net.server import Server
 from orbit_net.status import Status
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 
 @asynccontextmanager
