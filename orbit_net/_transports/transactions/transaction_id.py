@@ -198,7 +198,7 @@ def family_of(log_id: int) -> int:
 
 
 def marked_uuid(log_id: int, random: Random | None) -> str:
-    """Return a new UUID that :func:`is_marked` recognises as belonging to this decision log.
+    """Return a new UUID that :func:`is_marked` recognises as belonging to this decision log, or run of one.
 
     Orbit-RS participants omit the log ID from their messages. The mark still distinguishes the log's transactions from
     those that a program coordinates manually. It is a hash, so it does not reveal the log ID.

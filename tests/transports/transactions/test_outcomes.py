@@ -1,6 +1,7 @@
 """What an application hears of a transaction's outcome later, also after a restart of its coordinator."""
 
 import logging
+from dataclasses import replace
 from unittest.mock import create_autospec
 
 import anyio
@@ -9,6 +10,7 @@ import pytest
 from orbit_net import orbit_rs as orbit
 from orbit_net._transports.transactions.core import commits, coordinator
 from orbit_net._transports.transactions.core.records import Decided, Finished
+from orbit_net._transports.transactions.transaction_id import marked_uuid
 from orbit_net.errors import ConfigurationError, TransactionInDoubt
 from orbit_net.transactions import (
     DiskLog,
@@ -64,16 +66,15 @@ async def test_old_commit_is_unknown_and_a_recent_abort_is_still_certain(restart
 
 
 def commit_in(log, stored, numbers):
-    identities = [
-        orbit.TransactionId.generate(APP, log_id=stored.log_id, number=commits.first_number(stored.opened) + number)
-        for number in numbers
-    ]
+    mark, first = stored.history.runs.get(stored.opened, stored.log_id), commits.first_number(stored.opened)
+    identities = [orbit.TransactionId(marked_uuid(mark, None), APP, 1, stored.log_id, first + each) for each in numbers]
     log.write([record for each in identities for record in (Decided(each, (CHECKING,)), Finished(each))])
     return identities
 
 
 def like(identity, *, offset):
-    return orbit.TransactionId.generate(APP, log_id=identity.log_id, number=identity.number + offset)
+    """Return another transaction of the same run, whose UUID therefore has the same mark."""
+    return replace(identity, created_at=identity.created_at + 1, number=identity.number + offset)
 
 
 @pytest.mark.usefixtures("few_retained")

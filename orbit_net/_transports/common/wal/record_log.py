@@ -191,6 +191,11 @@ class RecordLog:
         check_owner(self._directory, self.log_id, node, is_empty=is_empty, may_adopt=may_adopt)
 
     @property
+    def directory(self) -> LogDirectory:
+        """The log's directory, for small files whose names start with a dot."""
+        return self._directory
+
+    @property
     def fresh(self) -> bool:
         """Whether nothing was ever stored."""
         return self._manifest.checkpoint is None and self.number == 0

@@ -54,7 +54,7 @@ class DispatchedCore(CoordinatorCore):
     def _count_early_votes(self, transaction: Transaction, now: float) -> CoordinatorEffects:
         """Process the responses to a Prepare that still waits for a slow node; see :mod:`.dispatcher`."""
         effects: CoordinatorEffects = Effects()
-        result = self.dispatcher.partial_result(transaction.id)
+        result = self.dispatcher.route.partial_result(transaction.id)
         for target, delivery in by_precedence(result, transaction.operations.values()):
             if isinstance(delivery.reply, Vote):
                 with suppress(TransactionRefused):  # it is logged when the broadcast ends

@@ -18,11 +18,9 @@ from orbit_net._base.aio.user_errors import reraise_for_caller
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.lru import BoundedDict
 from orbit_net._rpc.deadline import detached
-from orbit_net._transports.transactions.core.messages import Prepare, Vote
-from orbit_net._transports.transactions.core.refusals import is_outage
-from orbit_net._transports.transactions.sending.grpc_transport import has_own_broadcast, messenger_of
-from orbit_net._transports.transactions.sending.outages import is_unreachable
-from orbit_net._transports.transactions.transport import BroadcastResult, Delivery, check_result
+from orbit_net._transports.transactions.core.messages import Prepare
+from orbit_net._transports.transactions.sending.causes import cause_of
+from orbit_net._transports.transactions.transport import BroadcastResult, Delivery
 from orbit_net.errors import (
     CallReset,
     ClusterError,
@@ -32,6 +30,7 @@ from orbit_net.errors import (
     RpcError,
     TransactionRefused,
 )
+from orbit_net.proto.orbit.transactions import TransactionMessageResponseCause as Cause
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -42,10 +41,8 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.messages import TransactionMessage
     from orbit_net._transports.transactions.core.records import DecisionRecord
     from orbit_net._transports.transactions.core_driver import CoreDriver
-    from orbit_net._transports.transactions.sending.messenger import Messenger
-    from orbit_net._transports.transactions.sending.outages import Obstacle
+    from orbit_net._transports.transactions.sending.route import Route
     from orbit_net._transports.transactions.transaction_id import TransactionId
-    from orbit_net._transports.transactions.transport import Cancellable, TransactionMessageSender
     from orbit_net.model import AddressableReference, NodeId
 
 _log = logging.getLogger("orbit_net.transactions")
@@ -54,8 +51,6 @@ _MAX_IN_FLIGHT: Final = 1_000
 """Messages in flight above which late votes for unknown transactions get no Abort. The voter queries later."""
 _FINAL_ROUND: Final = 1.0
 """Seconds for the messages of a coordinator that closes: enough for the default retries, and little for a stop."""
-_REQUEST_TIMEOUT: Final = 30.0
-"""The default ``request_timeout``, which is assumed for a program's own sender."""
 
 
 class Dispatcher:
@@ -64,15 +59,10 @@ class Dispatcher:
     A Prepare times out after its vote timeout, and a decision after ``resend_max``. That cancels the participant's
     method. So each timeout of a decision doubles the next one, up to the sender's ``request_timeout``, until a slow
     participant can finish.
-
-    Messages go directly to the sender's messenger, which batches them, unless ``broadcast_message`` is a program's.
     """
 
-    def __init__(
-        self, sender: TransactionMessageSender, driver: CoreDriver[DecisionRecord], config: TransactionConfig
-    ) -> None:
-        self._sender = sender
-        self._messenger = messenger_of(sender)
+    def __init__(self, route: Route, driver: CoreDriver[DecisionRecord], config: TransactionConfig) -> None:
+        self.route = route
         self._driver = driver
         self._longest = config.resend_max
         self._failing = LogRateLimiter(OUTAGE)
@@ -89,20 +79,9 @@ class Dispatcher:
         asked = [key for target in outgoing.targets if not driver.in_flight(key := (identity, kind, target))]
         if asked:
             targets = [target for _, _, target in asked]
-            messenger = self._direct()
-            if messenger is None or not driver.post(asked, partial(self._post, messenger, outgoing, targets), take):
+            post = self.route.posting(outgoing, targets, self._timeout(message))
+            if post is None or not driver.post(asked, post, take):
                 driver.ask(asked, partial(self._deliver, outgoing, targets), take)
-
-    def _direct(self) -> Messenger | None:
-        """Return the messenger, unless using it would bypass a program's ``broadcast_message``."""
-        if self._messenger is None or has_own_broadcast(self._sender):
-            return None
-        return self._messenger
-
-    def partial_result(self, transaction_id: TransactionId) -> BroadcastResult:
-        """Return the responses so far to a Prepare in flight, unless a program's own method may yet change them."""
-        messenger = self._direct()
-        return BroadcastResult({}) if messenger is None else messenger.responses_so_far(transaction_id)
 
     async def send_finally(self, messages: Sequence[Outgoing]) -> None:
         """Send each message once, without the driver. Takes a limited time, even if the caller is cancelled."""
@@ -111,7 +90,7 @@ class Dispatcher:
 
     def extend(self, decision: TransactionMessage) -> None:
         """Double the timeout of a decision that has timed out."""
-        limit = _REQUEST_TIMEOUT if self._messenger is None else self._messenger.pool.config.request_timeout
+        limit = self.route.request_timeout
         self._extended[decision.transaction_id] = max(self._longest, min(2 * self._timeout(decision), limit))
 
     def _timeout(self, message: TransactionMessage) -> float:
@@ -119,51 +98,15 @@ class Dispatcher:
             return message.timeout
         return self._extended.get(message.transaction_id, self._longest) if self._extended else self._longest
 
-    def _post(
-        self,
-        messenger: Messenger,
-        outgoing: Outgoing,
-        targets: list[AddressableReference],
-        take: Callable[[BroadcastResult | None], None],
-    ) -> Cancellable | None:
-        message = outgoing.message
-        return messenger.post(targets, message, take, node=outgoing.node, timeout=self._timeout(message))
-
     async def _deliver(self, outgoing: Outgoing, targets: list[AddressableReference]) -> BroadcastResult:
-        message = outgoing.message
-        timeout = self._timeout(message)
         try:
-            if (messenger := self._direct()) is not None:
-                return await messenger.broadcast(targets, message, outgoing.node, timeout, may_batch=True)
-            result = await self._sender.broadcast_message(targets, message, node=outgoing.node, timeout=timeout)
-            check_result(result)
+            return await self.route.broadcast(outgoing, targets, self._timeout(outgoing.message))
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the core resends
             reraise_for_caller(error)
             level = self._failing.level(anyio.current_time(), logging.ERROR)
-            _log.log(level, "transaction sender %r failed", self._sender, exc_info=True)
+            _log.log(level, "transaction sender %r failed", self.route.sender, exc_info=True)
             reason = error if isinstance(error, OrbitError) else OrbitError(f"{type(error).__name__} in the sender")
             return BroadcastResult(dict.fromkeys(targets, Delivery(reason)))
-        return result
-
-    # --- outages ---------------------------------------------------------------------------------
-
-    def record_outages(self, transaction_id: TransactionId, result: BroadcastResult) -> None:
-        """Record the nodes and databases that were down for a Prepare; see :mod:`..sending.outages`."""
-        messenger = self._direct()
-        if messenger is None:
-            return
-        for actor, delivery in result.deliveries.items():
-            if isinstance(delivery.reply, Vote) and is_outage(delivery.reply.vote):
-                messenger.outages.record(messenger.node_of(transaction_id, actor), actor.addressable_type)
-            elif delivery.error is not None and is_unreachable(delivery.error):
-                messenger.outages.record(messenger.node_of(transaction_id, actor))
-
-    async def find_outage(
-        self, transaction_id: TransactionId, actors: Sequence[AddressableReference]
-    ) -> Obstacle | None:
-        """Return why a Prepare for one of the actors would fail, or None. A program's own sender cannot tell."""
-        messenger = self._direct()
-        return None if messenger is None else await messenger.outages.find(transaction_id, actors)
 
     # --- reasons for an abort --------------------------------------------------------------------
 
@@ -171,8 +114,7 @@ class Dispatcher:
         """Name the actors whose votes are missing. Several on one node vote in one response, so name that node."""
         by_node: dict[NodeId | None, list[AddressableReference]] = {}
         for actor in actors:
-            node = None if self._messenger is None else self._messenger.node_of(transaction_id, actor)
-            by_node.setdefault(node, []).append(actor)
+            by_node.setdefault(self.route.node_of(transaction_id, actor), []).append(actor)
         parts = []
         for node, group in by_node.items():
             names = ", ".join(map(str, group))
@@ -184,8 +126,7 @@ class Dispatcher:
     ) -> tuple[str, bool]:
         """Return why an actor's Prepare has failed with ``error``, and whether another attempt may succeed."""
         if isinstance(error, TransactionRefused):
-            # A node does not reveal a participant's exception, and reports only this text.
-            if str(error) == f"{actor} failed":
+            if cause_of(error, actor) == Cause.EXCEPTION:
                 return f"{error} to prepare; the cause is in the log of its node", error.retryable
             return f"{actor} refused to prepare: {error}", error.retryable
         if _is_too_large(error):
@@ -200,15 +141,15 @@ class Dispatcher:
         return f"failed to reach {actor}: {error}", error.retryable
 
     def __repr__(self) -> str:
-        return f"<Dispatcher over {self._sender!r}>"
+        return f"<Dispatcher over {self.route.sender!r}>"
 
 
 def is_not_found(error: OrbitError, actor: AddressableReference) -> bool:
-    """Return whether the resolver or the actor's node knows no such participant. A node reports that only as text."""
+    """Return whether the resolver or the actor's node knows no such participant."""
     if error.retryable:
         return False
     if isinstance(error, TransactionRefused):
-        return str(error).startswith(f"there is no transaction participant {actor} on ")
+        return cause_of(error, actor) == Cause.NO_PARTICIPANT
     return isinstance(error, ClusterError)
 
 

@@ -47,6 +47,7 @@ from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.report import Report, ReportedParticipants
 from orbit_net._transports.transactions.sending.grpc_transport import manual_state
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
+from orbit_net._transports.transactions.sending.route import Route
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
 from orbit_net._transports.transactions.storage.journal import check_log
 from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
@@ -117,10 +118,11 @@ class CoordinatorEngine(Openable):
             publish=self._publish,
             failed=self._on_log_failed,
         )
-        self._dispatcher = Dispatcher(sender, self.driver, self.config)
+        self._dispatcher = Dispatcher(Route(sender), self.driver, self.config)
         self._core.dispatcher = self._dispatcher
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
+        self._run_id: int | None = None
         self._random = random
         self._latest_ms = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
@@ -136,6 +138,7 @@ class CoordinatorEngine(Openable):
         self._bind_loop()
         stored: StoredDecisions = await self.driver.open()
         self._is_migrated = stored.history.is_migrated
+        self._run_id = stored.history.runs.get(stored.opened)
         owners = {record.transaction_id.coordinator for record in stored.decisions if isinstance(record, Decided)}
         # No error: the end of a commit is logged lazily, so a node that was killed and renamed usually has one.
         for owner in owners - {self.node_id}:
@@ -266,7 +269,7 @@ class CoordinatorEngine(Openable):
         if not log_id:
             # Participants order the transactions of a log without an ID by this time, so it must not go back.
             now_ms = self._latest_ms = max(self._latest_ms, now_ms)
-        uuid = marked_uuid(log_id, self._random)
+        uuid = marked_uuid(self._run_id or log_id, self._random)
         return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
@@ -337,7 +340,7 @@ class CoordinatorEngine(Openable):
         transaction = self._core.transactions.get(opened.id)
         if transaction is None or not self.serving:
             return  # the commit reports it
-        obstacle = await self._dispatcher.find_outage(opened.id, list(transaction.participants.values()))
+        obstacle = await self._dispatcher.route.find_outage(opened.id, list(transaction.participants.values()))
         if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
             self._abort_if_undecided(opened.id, obstacle.reason)
             opened._skipped_for = obstacle  # noqa: SLF001 - same package
@@ -400,7 +403,8 @@ class CoordinatorEngine(Openable):
         if identity.log_id or identity.coordinator != self.node_id or core.get(identity) is not None:
             return False
         # Releases before 0.8.0 did not mark their UUIDs. Those with a log of format 1 did not number them either.
-        if is_marked(identity.id, core.log_id) or (identity.number and not core.log_id):
+        marks = (*core.runs.values(), core.log_id)
+        if any(is_marked(identity.id, mark) for mark in marks) or (identity.number and not core.log_id):
             return False
         return not self._is_migrated or manual_state(self._sender, identity) is not None
 
@@ -452,7 +456,7 @@ class CoordinatorEngine(Openable):
         has_timed_out = False
         responses: Iterable[tuple[AddressableReference, Delivery]] = result.deliveries.items()
         if isinstance(outgoing.message, Prepare) and has_failure(result):
-            self._dispatcher.record_outages(identity, result)
+            self._dispatcher.route.record_outages(identity, result)
             responses = by_precedence(result, outgoing.message.operations)
         for target, delivery in responses:
             if isinstance(delivery.reply, (Vote, Acknowledge)):

@@ -32,6 +32,7 @@ from orbit_net._transports.transactions.core.records import (
     Finished,
 )
 from orbit_net._transports.transactions.core.refusals import refusal_in
+from orbit_net._transports.transactions.core.runs import is_of_lost_run
 from orbit_net._transports.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net._transports.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionInDoubt, TransactionRefused
@@ -120,6 +121,7 @@ class CoordinatorCore:
         self.node = node
         self.config = config
         self.log_id = 0
+        self.runs: Mapping[int, int] = {}
         self.transactions: OrderedDict[TransactionId, Transaction] = OrderedDict()
         self.ended: OrderedDict[TransactionId, Transaction] = OrderedDict()
         self._refused: dict[TransactionId, Transaction] = {}
@@ -404,6 +406,7 @@ class CoordinatorCore:
         self.log_id = stored.log_id
         self._numbers = count(first_number(stored.opened))
         history = stored.history
+        self.runs = history.runs
         self._horizon = first_number(stored.opened) if history.horizon is None else history.horizon
         for identity in history.commits:
             transaction = Transaction(identity, timeout=0.0, deadline=now, now=now)
@@ -521,11 +524,13 @@ class CoordinatorCore:
             )
 
     def _is_lost(self, transaction_id: TransactionId) -> bool:
-        """Return whether the transaction belongs to another log, as after a disk replacement.
+        """Return whether the transaction belongs to another log, or to a run that this copy of the log lacks.
 
         That log may have had a commit decision, so presumed abort does not apply.
         """
-        return transaction_id.log_id not in (0, self.log_id)
+        if transaction_id.log_id != self.log_id:
+            return transaction_id.log_id != 0
+        return self.get(transaction_id) is None and is_of_lost_run(transaction_id, self.runs)
 
     def _find(self, transaction_id: TransactionId) -> Transaction | None:
         self._own(transaction_id)

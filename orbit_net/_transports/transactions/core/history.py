@@ -101,6 +101,15 @@ class History:
         horizon = self._horizons.get((coordinator, transaction_id.log_id), -1)
         return ParticipantState.PAST if transaction_id.place <= horizon else ParticipantState.UNKNOWN
 
+    def is_past(self, transaction_id: TransactionId) -> bool:
+        """Return whether a commit of this transaction may have been pruned."""
+        return transaction_id.place <= self._horizons.get((transaction_id.coordinator, transaction_id.log_id), -1)
+
+    def coordinators(self) -> set[NodeId]:
+        """Return the coordinators of all finished transactions."""
+        aborting = {transaction_id.coordinator for _, transaction_id in self._aborted}
+        return {*self._applied, *aborting, *(coordinator for coordinator, _ in self._horizons)}
+
     def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
         """Return the actors on which a transaction has finished."""
         return self._index.find(transaction_id)

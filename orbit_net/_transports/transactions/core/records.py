@@ -108,12 +108,13 @@ class LogHistory:
     """The finished transactions that a decision log can still report; see :mod:`.commits`.
 
     Without a ``horizon``, any commit of an earlier opening may be missing. ``is_migrated`` is whether this opening has
-    converted a log of format 1.
+    converted a log of format 1. ``runs`` has the IDs of the log's runs by opening; see :mod:`.runs`.
     """
 
     commits: Sequence[TransactionId] = ()
     horizon: int | None = None
     is_migrated: bool = False
+    runs: Mapping[int, int] = field(default_factory=dict, hash=False)
 
 
 @set_module("orbit_net.transactions")

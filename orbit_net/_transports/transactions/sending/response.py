@@ -30,10 +30,12 @@ from orbit_net._transports.transactions.core.messages import (
     new_votes,
 )
 from orbit_net._transports.transactions.core.refusals import as_refusal, mark_refusal, refusal_in
+from orbit_net._transports.transactions.sending.causes import NoParticipant, mark_cause
 from orbit_net._transports.transactions.transaction_id import all_as_text, as_text
 from orbit_net._transports.transactions.transport import Delivery, new_deliveries
 from orbit_net.errors import DecodeError, TransactionRefused
 from orbit_net.proto.orbit.transactions import TransactionMessageResponse
+from orbit_net.proto.orbit.transactions import TransactionMessageResponseCause as Cause
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.messages import TransactionMessage
     from orbit_net._transports.transactions.core.refusals import OwnRefusal
     from orbit_net._transports.transactions.transaction_id import TransactionId
+    from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference
     from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, TransactionMessageProto
 
@@ -53,7 +56,7 @@ def result_of(reply: TransactionMessage | None, *, is_inline: bool = True) -> Tr
     """Return the result for a target that has processed a message. It contains ``reply`` if ``is_inline``."""
     part = TransactionMessageConverter.to_proto(reply) if is_inline and reply is not None else None
     if isinstance(reply, Acknowledge) and not reply.success:  # Orbit-RS reads only the success flag
-        return TransactionMessageResponse(error_message=reply.error or "refused", reply=part)
+        return TransactionMessageResponse(error_message=reply.error or "refused", reply=part, cause=Cause.REFUSED)
     if part is not None and isinstance(reply, Vote) and (refusal := refusal_in(reply.vote)):
         return TransactionMessageResponse(success=True, error_message=refusal, reply=part)
     return TransactionMessageResponse(success=True, reply=part)
@@ -61,8 +64,20 @@ def result_of(reply: TransactionMessage | None, *, is_inline: bool = True) -> Tr
 
 def refusal_result(identity: TransactionId, error: OwnRefusal) -> TransactionMessageResponse:
     """Return the result for a participant whose ``prepare`` has raised a refusal."""
-    aborted = TransactionMessageConverter.to_proto(StatusResponse(identity, TransactionState(StateKind.ABORTED)))
-    return TransactionMessageResponse(error_message=str(error) or "refused", reply=aborted, retryable=error.retryable)
+    result = error_result(error, retryable=error.retryable)
+    result.reply = TransactionMessageConverter.to_proto(StatusResponse(identity, TransactionState(StateKind.ABORTED)))
+    return result
+
+
+def error_result(error: OrbitError, *, retryable: bool) -> TransactionMessageResponse:
+    """Return the result for an error whose text is safe to send."""
+    cause = Cause.NO_PARTICIPANT if isinstance(error, NoParticipant) else Cause.REFUSED
+    return TransactionMessageResponse(error_message=str(error) or "refused", retryable=retryable, cause=cause)
+
+
+def exception_result(actor: AddressableReference, *, retryable: bool) -> TransactionMessageResponse:
+    """Return the result for a participant's exception, which stays in the log. Coordinators of 0.12.0 read the text."""
+    return TransactionMessageResponse(error_message=f"{actor} failed", retryable=retryable, cause=Cause.EXCEPTION)
 
 
 def delivery_of(
@@ -81,8 +96,10 @@ def delivery_of(
         else:
             raise DecodeError(f"TransactionMessageResponse.agreed: it does not answer a {kind.__name__}")
     error = None if response.success else TransactionRefused(response.error_message or "no reason given")
-    if error is not None and response.retryable:
-        error.retryable = True
+    if error is not None:
+        mark_cause(error, response.cause)
+        if response.retryable:
+            error.retryable = True
     if response.error_message and type(message) is Prepare:
         if isinstance(reply, Vote) and reply.vote.kind is VoteKind.NO:
             reply = replace(reply, vote=as_refusal(reply.vote))

@@ -23,7 +23,7 @@ from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net._transports.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
 from orbit_net._transports.transactions.participating.participants import DurableParticipants, host_of
 from orbit_net._transports.transactions.sending.batch_client import next_frame
-from orbit_net._transports.transactions.sending.response import result_of
+from orbit_net._transports.transactions.sending.response import exception_result, result_of
 from orbit_net._transports.transactions.serving.authorization import targets_of
 from orbit_net._transports.transactions.transport import MOST_TARGETS
 from orbit_net.errors import OrbitError
@@ -331,7 +331,7 @@ def _result(
 ) -> TransactionMessageResponse:
     """Return the result for one actor. A missing response is a failure."""
     if answer is None:
-        return TransactionMessageResponse(error_message=f"{actor} failed", retryable=is_decision)
+        return exception_result(actor, retryable=is_decision)
     return result_of(answer)
 
 

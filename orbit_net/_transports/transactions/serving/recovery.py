@@ -57,6 +57,7 @@ from orbit_net._transports.transactions.core.messages import (
 )
 from orbit_net._transports.transactions.core.refusals import OwnRefusal, as_refusal
 from orbit_net._transports.transactions.participating.participants import DurableParticipant
+from orbit_net._transports.transactions.sending.causes import NoParticipant
 from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator, messenger_of
 from orbit_net._transports.transactions.serving.authorization import state_for_participant
 from orbit_net._transports.transactions.serving.branches import MAX_BRANCHES, Branch, Branches, decision_of
@@ -576,7 +577,7 @@ class Recovery:
                 self._service.node_id,
                 branch.id,
             )
-            raise TransactionRefused(f"there is no transaction participant {actor} on {self._service.node_id}")
+            raise NoParticipant.of(actor, self._service.node_id)
         return participant
 
     def _warn_of_doubt(self, branch: Branch, state: TransactionState | None) -> None:

@@ -31,7 +31,6 @@ from orbit_net._transports.transactions.behaviour import ParticipantRegistry, Re
 from orbit_net._transports.transactions.convert import (
     TransactionIdConverter,
     TransactionMessageConverter,
-    TransactionStateConverter,
 )
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator, engine_of
 from orbit_net._transports.transactions.core.messages import (
@@ -42,7 +41,6 @@ from orbit_net._transports.transactions.core.messages import (
     Prepare,
     QueryStatus,
     Read,
-    StateKind,
     StatusResponse,
     TransactionState,
     TransactionVote,
@@ -50,8 +48,15 @@ from orbit_net._transports.transactions.core.messages import (
 )
 from orbit_net._transports.transactions.core.refusals import DatabaseDown, OwnRefusal
 from orbit_net._transports.transactions.participating.participants import DurableParticipants
+from orbit_net._transports.transactions.sending.causes import NoParticipant
 from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
-from orbit_net._transports.transactions.sending.response import PLAIN_YES, refusal_result, result_of
+from orbit_net._transports.transactions.sending.response import (
+    PLAIN_YES,
+    error_result,
+    exception_result,
+    refusal_result,
+    result_of,
+)
 from orbit_net._transports.transactions.serving.authorization import (
     TransactionGate,
     checked,
@@ -61,7 +66,8 @@ from orbit_net._transports.transactions.serving.authorization import (
 from orbit_net._transports.transactions.serving.batch_service import ExchangeService
 from orbit_net._transports.transactions.serving.introduction import Introduction, hosts_in
 from orbit_net._transports.transactions.serving.recovery import Origin, Recovery
-from orbit_net._transports.transactions.transaction_id import find_id, is_manual, is_shared, name_of, reference_of
+from orbit_net._transports.transactions.serving.status import status_of
+from orbit_net._transports.transactions.transaction_id import find_id, is_manual, name_of, reference_of
 from orbit_net._transports.transactions.transport import (
     COORDINATOR_TYPE,
     MOST_TARGETS,
@@ -270,7 +276,7 @@ class TransactionService(TransactionServiceBase):
         name = request.target_actor_type, request.target_actor_key
         [reference] = targets_of([name])
         if self._elsewhere(reference, message):
-            raise GRPCError(Status.NOT_FOUND, f"there is no transaction participant {reference} on {self.node_id}")
+            raise GRPCError(Status.NOT_FOUND, str(NoParticipant.of(reference, self.node_id)))
         results = {name: TransactionMessageResponse(success=True, agreed=True)}
         await self._deliver(deque(results), message, _operations_by_target(message), results, sender, request)
         return results[name]
@@ -320,52 +326,7 @@ class TransactionService(TransactionServiceBase):
         self.gate.authorize()
         field = "TransactionStatusRequest.transaction_id"
         identity = checked(lambda: required(field, TransactionIdConverter.from_proto, request.transaction_id))
-        # The coordinator is authoritative; a participant knows only what has reached it.
-        if identity.coordinator == self.node_id and self.coordinator is not None:
-            response = await self._coordinated(self.coordinator, identity)
-            if response.found:
-                return response
-            state = await self._stored_state(identity)  # a database outlives a lost decision log
-        else:
-            state = await self._participants_state(identity)
-        return TransactionStatusResponse() if state is None else _status_response(identity, state)
-
-    async def _participants_state(self, identity: TransactionId) -> TransactionState | None:
-        stored = await self._stored_state(identity)
-        if stored is not None and stored.kind.commits:
-            return stored
-        for participant in self.participants.knowing(identity):
-            state = await participant.get_transaction_state(identity)
-            if state is not None:
-                return state
-        return stored
-
-    async def _stored_state(self, identity: TransactionId) -> TransactionState | None:
-        """Return the state in the node's databases, if it has any. An outage must not read as an unknown ID."""
-        databases = self._branch_recovery.databases
-        try:
-            return None if databases is None else await databases.state(identity)
-        except InvocationFailed as error:
-            raise GRPCError(Status.UNAVAILABLE, str(error)) from None
-
-    @staticmethod
-    async def _coordinated(coordinator: CoordinatorPort, identity: TransactionId) -> TransactionStatusResponse:
-        try:
-            state = await coordinator.get_transaction_state(identity)
-        except OrbitError as error:
-            raise GRPCError(Status.UNAVAILABLE, "the transaction coordinator is unavailable") from error
-        report = coordinator.report(identity)
-        if report is None and is_shared(identity) and state.kind is not StateKind.UNKNOWN:  # of another replica
-            return _status_response(identity, state)
-        if report is None:
-            return TransactionStatusResponse()
-        return TransactionStatusResponse(
-            found=True,
-            state=TransactionStateConverter.to_proto(state),
-            participants=list(map(str, report.participants)),
-            created_at=identity.created_at,
-            updated_at=report.updated_at,
-        )
+        return await status_of(identity, self, self._branch_recovery.databases)
 
     # --- delivery --------------------------------------------------------------------------------
 
@@ -477,7 +438,7 @@ class TransactionService(TransactionServiceBase):
         if isinstance(message, QueryStatus):
             is_retryable = isinstance(raised, DatabaseDown)
         if isinstance(raised, (TransactionRefused, InvocationFailed)):  # only these messages are safe to send
-            return TransactionMessageResponse(error_message=str(raised) or "refused", retryable=is_retryable)
+            return error_result(raised, retryable=is_retryable)
         target = reference_of(*name)
         try:
             reraise_for_caller(raised)
@@ -489,7 +450,7 @@ class TransactionService(TransactionServiceBase):
                 _log.log(level, "participant %s failed to process %s", target, kind, exc_info=raised)
         finally:
             del raised  # avoids a reference cycle with this frame
-        return TransactionMessageResponse(error_message=f"{target} failed", retryable=is_retryable)
+        return exception_result(target, retryable=is_retryable)
 
     async def _dispatch(
         self,
@@ -578,7 +539,7 @@ class TransactionService(TransactionServiceBase):
     def _participant(self, target: AddressableReference) -> TransactionParticipant:
         participant = self._branch_recovery.hosted.find(target)
         if participant is None:
-            raise TransactionRefused(f"there is no transaction participant {target} on {self.node_id}")
+            raise NoParticipant.of(target, self.node_id)
         return participant
 
     def _coordinator(self) -> CoordinatorPort:
@@ -600,12 +561,6 @@ def _operations_by_target(message: TransactionMessage) -> dict[Name, list[Transa
         for operation in message.operations:
             operations.setdefault(name_of(operation.target_actor), []).append(operation)
     return operations
-
-
-def _status_response(identity: TransactionId, state: TransactionState) -> TransactionStatusResponse:
-    return TransactionStatusResponse(
-        found=True, state=TransactionStateConverter.to_proto(state), created_at=identity.created_at
-    )
 
 
 def _decision_in(response: StatusResponse) -> Commit | Abort | None:

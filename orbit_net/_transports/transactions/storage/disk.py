@@ -6,6 +6,7 @@ import os
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
+from random import SystemRandom
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -24,6 +25,7 @@ from orbit_net._transports.transactions.storage.format1 import (
 )
 from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._transports.transactions.storage.marks import check_not_moving
+from orbit_net._transports.transactions.storage.runs import add_run
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -247,6 +249,7 @@ class DiskLog(_DiskRecords):
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
         self._decisions = _Decisions(random=random)
+        self._random = random or SystemRandom()
         super().__init__(self._decisions, directory, _DECISIONS, files, random)
 
     def _end_checkpoint(self) -> None:
@@ -260,8 +263,14 @@ class DiskLog(_DiskRecords):
         self._read()
         self._decisions.log_id = self._log.log_id
         stored = self._decisions.load()
-        self._log.append([encode_record(Opened(stored.opened))])  # before any number of this opening is issued
-        return replace(stored, history=replace(stored.history, is_migrated=self._is_migrated))
+        # In this order, every opening has its run. Both are durable before any of its numbers is issued.
+        try:
+            runs = add_run(self._log.directory, stored.log_id, stored.opened, self._random.randrange(1, 2**64))
+            self._log.append([encode_record(Opened(stored.opened))])
+        except BaseException:
+            self.close()
+            raise
+        return replace(stored, history=replace(stored.history, is_migrated=self._is_migrated, runs=runs))
 
     def write(self, records: Sequence[DecisionRecord]) -> None:
         """Append a two-phase commit coordinator's log records, such as commit decisions, to the log on disk.

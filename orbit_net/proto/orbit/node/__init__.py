@@ -549,6 +549,12 @@ class OpenTransactionReport(_pb.Message, name="orbit.node.OpenTransactionReport"
     created_at: "int" = _pb.declare(7, "int64")
     """When its coordinator started it, in milliseconds since 1970; part of its ID in GetTransactionStatus."""
 
+    log_id: "int" = _pb.declare(8, "uint64")
+    """The ID of its coordinator's log; part of its ID in GetTransactionStatus."""
+
+    number: "int" = _pb.declare(9, "uint64")
+    """Its number in that log; part of its ID in GetTransactionStatus."""
+
 
 @_pb.dataclass
 class RaftMemberReport(_pb.Message, name="orbit.node.RaftMemberReport", pool=default_message_pool):
@@ -842,20 +848,21 @@ _pb.register_files(
         b"tTransactionsRequest\x12\x19\x0a\x08in_doubt\x18\x01 \x01(\x08R\x07inDoubt\x12\x14\x0a\x05limit\x18\x02 \x01"
         b"(\x0dR\x05limit\x12\x1b\x0a\x09id_prefix\x18\x03 \x01(\x09R\x08idPrefix\"u\x0a\x18ListTransactionsResponse"
         b"\x12E\x0a\x0ctransactions\x18\x01 \x03(\x0b2!.orbit.node.OpenTransactionReportR\x0ctransactions\x12\x12\x0a"
-        b"\x04more\x18\x02 \x01(\x08R\x04more\"\xd3\x01\x0a\x15OpenTransactionReport\x12%\x0a\x0etransaction_id\x18"
+        b"\x04more\x18\x02 \x01(\x08R\x04more\"\x82\x02\x0a\x15OpenTransactionReport\x12%\x0a\x0etransaction_id\x18"
         b"\x01 \x01(\x09R\x0dtransactionId\x12 \x0a\x0bcoordinator\x18\x02 \x01(\x09R\x0bcoordinator\x12\x12\x0a\x04ro"
         b"le\x18\x03 \x01(\x09R\x04role\x12\x14\x0a\x05phase\x18\x04 \x01(\x09R\x05phase\x12\x10\x0a\x03age\x18\x05 "
         b"\x01(\x01R\x03age\x12\x16\x0a\x06actors\x18\x06 \x03(\x09R\x06actors\x12\x1d\x0a\x0acreated_at\x18\x07 \x01("
-        b"\x03R\x09createdAt\"Z\x0a\x19ResolveTransactionRequest\x12%\x0a\x0etransaction_id\x18\x01 \x01(\x09R\x0dtran"
-        b"sactionId\x12\x16\x0a\x06commit\x18\x02 \x01(\x08R\x06commit\"4\x0a\x1aResolveTransactionResponse\x12\x16"
-        b"\x0a\x06actors\x18\x01 \x03(\x09R\x06actors\"\x0e\x0a\x0cDrainRequest\"+\x0a\x0dDrainResponse\x12\x1a\x0a"
-        b"\x08warnings\x18\x01 \x03(\x09R\x08warnings*q\x0a\x09NodePhase\x12\x1a\x0a\x16NODE_PHASE_UNSPECIFIED\x10\x00"
-        b"\x12\x17\x0a\x13NODE_PHASE_STARTING\x10\x01\x12\x16\x0a\x12NODE_PHASE_SERVING\x10\x02\x12\x17\x0a\x13NODE_PH"
-        b"ASE_DRAINING\x10\x032\xdd\x02\x0a\x0fOperatorService\x12H\x0a\x09GetReport\x12\x1c.orbit.node.GetReportReque"
-        b"st\x1a\x1d.orbit.node.GetReportResponse\x12]\x0a\x10ListTransactions\x12#.orbit.node.ListTransactionsRequest"
-        b"\x1a$.orbit.node.ListTransactionsResponse\x12c\x0a\x12ResolveTransaction\x12%.orbit.node.ResolveTransactionR"
-        b"equest\x1a&.orbit.node.ResolveTransactionResponse\x12<\x0a\x05Drain\x12\x18.orbit.node.DrainRequest\x1a\x19."
-        b"orbit.node.DrainResponseb\x06proto3",
+        b"\x03R\x09createdAt\x12\x15\x0a\x06log_id\x18\x08 \x01(\x04R\x05logId\x12\x16\x0a\x06number\x18\x09 \x01(\x04"
+        b"R\x06number\"Z\x0a\x19ResolveTransactionRequest\x12%\x0a\x0etransaction_id\x18\x01 \x01(\x09R\x0dtransaction"
+        b"Id\x12\x16\x0a\x06commit\x18\x02 \x01(\x08R\x06commit\"4\x0a\x1aResolveTransactionResponse\x12\x16\x0a\x06ac"
+        b"tors\x18\x01 \x03(\x09R\x06actors\"\x0e\x0a\x0cDrainRequest\"+\x0a\x0dDrainResponse\x12\x1a\x0a\x08warnings"
+        b"\x18\x01 \x03(\x09R\x08warnings*q\x0a\x09NodePhase\x12\x1a\x0a\x16NODE_PHASE_UNSPECIFIED\x10\x00\x12\x17\x0a"
+        b"\x13NODE_PHASE_STARTING\x10\x01\x12\x16\x0a\x12NODE_PHASE_SERVING\x10\x02\x12\x17\x0a\x13NODE_PHASE_DRAINING"
+        b"\x10\x032\xdd\x02\x0a\x0fOperatorService\x12H\x0a\x09GetReport\x12\x1c.orbit.node.GetReportRequest\x1a\x1d.o"
+        b"rbit.node.GetReportResponse\x12]\x0a\x10ListTransactions\x12#.orbit.node.ListTransactionsRequest\x1a$.orbit."
+        b"node.ListTransactionsResponse\x12c\x0a\x12ResolveTransaction\x12%.orbit.node.ResolveTransactionRequest\x1a&."
+        b"orbit.node.ResolveTransactionResponse\x12<\x0a\x05Drain\x12\x18.orbit.node.DrainRequest\x1a\x19.orbit.node.D"
+        b"rainResponseb\x06proto3",
         'orbit/node/state.proto':
         b"\x0a\x16orbit/node/state.proto\x12\x0aorbit.node\"{\x0a\x11ListActorsRequest\x12\x12\x0a\x04type\x18\x01 "
         b"\x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x1b\x0a\x09page_size\x18\x03 \x01("
