@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
@@ -28,7 +29,6 @@ from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
 from orbit_net._transports.health import OrbitHealthService
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
-from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from orbit_net._node.claims.agreement import Agreement
     from orbit_net._node.group import GroupMember
     from orbit_net.interceptor import Interceptor
+    from orbit_net.model import NodeId
     from orbit_net.proto.orbit.shared import InvocationRequestProto
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import Server, ServerStream
@@ -198,21 +199,14 @@ class EmbeddedNode(Openable):
         return self._group.raft
 
     @checkpoint_failures
-    async def resolve_lost(self, coordinator: str) -> dict[TransactionId, bool]:
+    async def resolve_lost(self, coordinator: NodeId | str) -> dict[TransactionId, bool]:
         """End the transactions that are in doubt on this node because the node ``coordinator`` has lost its log.
 
-        Each commits if any host has committed it, and otherwise aborts. Returns whether each has committed. Call it on
-        every host, once the lost node runs again or is no longer in ``peers``.
-
-        Raises:
-            TransactionRefused: One of these nodes does not respond, or the coordinator still knows a transaction.
+        Call it on every host, once the lost node runs again or is no longer in ``peers``. For the result and the
+        errors, see :meth:`TransactionNode.resolve_lost`.
         """
-        instance("coordinator", coordinator, str, optional=False)
         self._check_open()
-        transactions = self.transactions
-        from orbit_net._node.resolving import resolve_lost  # noqa: PLC0415 - only if used
-
-        return await resolve_lost(self._topology, transactions, NodeId(coordinator))
+        return await self.transactions.resolve_lost(coordinator, hosts=set(chain(*self._topology.hosts.values())))
 
     # --- starting --------------------------------------------------------------------------------
 

@@ -41,7 +41,7 @@ async def test_transaction_commits_only_if_a_host_has_committed(tmp_path, names,
     async with in_doubt(tmp_path, names, **options) as [a, b, *_]:
         if has_committed:
             await b.transactions.participants.commit(TEA, IDENTITY)
-        assert await a.resolve_lost("another") == {}
+        assert await a.resolve_lost("b") == {}
         assert await a.resolve_lost("c") == {IDENTITY: has_committed}
         assert await b.resolve_lost("c") == ({} if has_committed else {IDENTITY: False})
         await change(a, ANN, TEA, by=-1)

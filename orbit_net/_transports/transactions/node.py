@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import anyio.lowlevel
 
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, entered_twice, opening
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
@@ -29,13 +30,14 @@ from orbit_net.errors import ConfigurationError, TransactionRefused
 from orbit_net.server import ServerSettings
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from orbit_net._rpc.client.balancer.config import Balancing
     from orbit_net._transports.common.directory.resolver import NodeResolver
     from orbit_net._transports.common.feature_settings import ParticipantConfig, TransactionConfig
     from orbit_net._transports.transactions.behaviour import Behaviour
     from orbit_net._transports.transactions.storage.log import DecisionLog, VoteLog
+    from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.client import ConnectionPool, OutgoingCall, TlsConfig, TransportConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import AddressableReference, NodeId
@@ -185,6 +187,30 @@ class TransactionNode(Openable):
         if databases is not None and self.participants.find(reference) is None and databases.find(reference):
             raise TransactionRefused(f"{reference} has its data in a database: query that instead")
         return self.participants.state(reference)
+
+    @checkpoint_failures
+    async def resolve_lost(
+        self, coordinator: NodeId | str, *, hosts: Iterable[NodeId] | None = None
+    ) -> dict[TransactionId, bool]:
+        """End the transactions that are in doubt on this node because ``coordinator`` has lost its log.
+
+        Each commits if any host has committed it, and aborts if all rule that out. Returns whether each has committed.
+        Call it on every host, once the lost node runs again or the resolver no longer lists it.
+
+        Args:
+            coordinator: The node's ID, that ID as it is printed, or its key.
+            hosts: All nodes that have participants. The default is every node in the resolver's ``nodes``.
+
+        Raises:
+            ConfigurationError: This node does not know ``coordinator``.
+            TransactionRefused: A host does not respond or cannot know, or the coordinator still knows a transaction.
+        """
+        self._check_loop("a transaction node")
+        if not self._has_started:
+            raise ConfigurationError("the transaction node is not open: enter it with 'async with' first")
+        from orbit_net._transports.transactions.resolving import Resolution  # noqa: PLC0415 - rarely used
+
+        return await Resolution(self, self._resolver, self._branch_recovery.databases).run(coordinator, hosts)
 
     async def open(self) -> Self:
         """Start the node's transaction message sender, participants and coordinator, and recover their logs.

@@ -165,6 +165,8 @@ def _open(
         transaction_id=identity.id,
         coordinator=identity.coordinator.key,
         created_at=identity.created_at,
+        log_id=identity.log_id,
+        number=identity.number,
         role=role,
         phase=phase,
         age=max(0.0, now - identity.created_at / 1_000),

@@ -16,6 +16,7 @@ from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net._transports.transactions.convert import TransactionIdConverter, TransactionStateConverter
+from orbit_net._transports.transactions.resolving import has_committed
 from orbit_net.errors import DecodeError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import (
@@ -25,7 +26,7 @@ from orbit_net.proto.orbit.node import (
     ResolveTransactionRequest,
 )
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
-from orbit_net.proto.orbit.transactions import TransactionStatusRequest
+from orbit_net.proto.orbit.transactions import TransactionStatusRequest, TransactionStatusResponse
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionId
@@ -88,7 +89,8 @@ def show(target: Target, identity: Identity, connection: ConnectionOptions, *, j
 def outcome(target: Target, identity: Identity, connection: ConnectionOptions, *, json: Json = False) -> None:
     """Print what each node of the cluster knows of a transaction that has not ended on TARGET.
 
-    If its coordinator is lost and any node has committed it, resolve it with --commit, and otherwise with --abort.
+    If its coordinator is lost and any node has committed it, resolve it with --commit. Otherwise use --abort, unless a
+    node gives no answer or cannot know.
 
     Example::
 
@@ -102,7 +104,9 @@ def outcome(target: Target, identity: Identity, connection: ConnectionOptions, *
 async def _outcomes(target: str, connection: ConnectionOptions, report: OpenTransactionReport) -> dict[str, str]:
     homes = await ask_homes(target, connection)
     coordinator = homes.find(report.coordinator) or NodeId(report.coordinator, homes.view.node.namespace)
-    identity = TransactionIdConverter.to_proto(TransactionId(report.transaction_id, coordinator, report.created_at))
+    identity = TransactionIdConverter.to_proto(
+        TransactionId(report.transaction_id, coordinator, report.created_at, report.log_id, report.number)
+    )
     states = {}
     for node, address in sorted(homes.addresses.items()):
         try:
@@ -114,11 +118,15 @@ async def _outcomes(target: str, connection: ConnectionOptions, report: OpenTran
         except (CommandError, RpcError):
             states[node.key] = "no answer"
         else:
-            state = answer.state if answer.found else None
-            states[node.key] = (
-                "unknown" if state is None else TransactionStateConverter.from_proto(state).kind.name.lower()
-            )
+            states[node.key] = _outcome_in(answer)
     return states
+
+
+def _outcome_in(answer: TransactionStatusResponse) -> str:
+    if has_committed(answer) is None:
+        return "cannot know"
+    state = answer.state if answer.found else None
+    return "unknown" if state is None else TransactionStateConverter.from_proto(state).kind.name.lower()
 
 
 @app.command()
