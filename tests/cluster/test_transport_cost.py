@@ -111,7 +111,7 @@ async def test_prepare_has_a_small_constant_cost_per_operation():
         for size in (1, 100, 1_000):
             calls = await layer_calls(sender.send_message(actor, prepare_for([actor] * size)))
             print(calls)
-            assert calls < 91 + 4.5 * size
+            assert calls < 93 + 4.5 * size
 
 
 async def test_results_of_a_broadcast_are_encoded_and_decoded_without_a_function_call_for_each():

@@ -13,7 +13,6 @@ from orbit_net import orbit_rs as orbit
 from orbit_net._cluster.transactions.core.records import Decided
 from orbit_net._cluster.transactions.participating import log_check
 from orbit_net._cluster.transactions.storage.hosts import read_hosts
-from orbit_net._cluster.wal import LocalFiles
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import (
     ConfigurationError,
@@ -276,7 +275,8 @@ async def test_move_survives_a_failure_at_every_sync_and_no_incomplete_folder_op
             raise OSError("interrupted")
         remaining -= 1
 
-    monkeypatch.setattr(LocalFiles, "_sync", staticmethod(sync))
+    for name in ("full_sync", "_DATA_SYNC"):
+        monkeypatch.setattr(f"orbit_net._cluster.wal.files.{name}", sync)
     await pay(tmp_path / "before", "ab")
     old, new = ({node: dict.fromkeys(placed_on(node, names), "0") for node in (A, B, C)} for names in ("ab", "ac"))
     for step in count():

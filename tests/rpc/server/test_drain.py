@@ -50,6 +50,13 @@ async def follow(stream, seen, look=lambda message: message):
     seen.append("end")
 
 
+async def follow_to_unavailable(stream, seen):
+    """Wait for the end of a stream whose client may yet have sent a request."""
+    with pytest.raises(RpcError, match="the requests without a response have not run"):
+        await follow(stream, seen)
+    seen.append("end")
+
+
 async def test_drain_ends_built_in_watch_streams_before_goaway(monkeypatch):
     """Watches hear NOT_SERVING and end before the connection says GOAWAY; all other streams of ours do too."""
     left, drain = [], Connection.drain
@@ -72,11 +79,8 @@ async def test_drain_ends_built_in_watch_streams_before_goaway(monkeypatch):
             ("load", OpenRcaServiceStub(channel).stream_core_metrics(OrcaLoadReportRequest()), type),
         ):
             tasks.start_soon(follow, stream, heard[name], look)
-        for name, stream in (
-            ("actors", ConnectionServiceStub(channel).open_stream()),
-            ("raft", RaftConsensusStub(channel).exchange()),
-        ):
-            tasks.start_soon(follow, stream, heard[name])
+        tasks.start_soon(follow_to_unavailable, ConnectionServiceStub(channel).open_stream(), heard["actors"])
+        tasks.start_soon(follow, RaftConsensusStub(channel).exchange(), heard["raft"])
         await until(lambda: heard["orbit"] and heard["grpc"] and heard["load"])
         await until(lambda: site.server.connections[0].open_streams == 5)
 

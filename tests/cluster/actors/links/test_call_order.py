@@ -325,15 +325,15 @@ async def test_burst_that_activates_an_actor_keeps_its_order(caller):
 async def test_calls_whose_lookup_is_overtaken_by_a_drain_are_forwarded_not_rejected():
     async with cluster_of("abc") as cluster, anyio.create_task_group() as tasks:
         node, claimed = cluster.nodes["a"], anyio.Event()
-        claim = node.directory.claim
+        claim = node.directory._claim_for_routing
 
-        async def slow_claim(reference):
-            result = await claim(reference)
+        async def slow_claim(reference, **options):
+            result = await claim(reference, **options)
             claimed.set()
             await anyio.sleep(0.5)
             return result
 
-        node.directory.claim = slow_claim
+        node.directory._claim_for_routing = slow_claim
         with Witness() as witness:
             tasks.start_soon(send, cluster.nodes["c"].actor(Plain, key_that_prefers(Plain, "abc")), "c", 10)
             await claimed.wait()
