@@ -14,10 +14,9 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.validation import shown
+from orbit_net._rpc.client.connection import DialedConnection
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.client.resolver.registry import DnsResolver
-from orbit_net._rpc.transport.connection import Connection
-from orbit_net._rpc.transport.freeze import FreezeGuard
 from orbit_net._rpc.transport.sockets.connector import connect_with
 from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave, race
 from orbit_net._rpc.transport.sockets.loss import CONNECTION_LIMIT
@@ -276,12 +275,7 @@ class Dialer:
     ) -> ClientConnection:
         """Connect, wait for the server's SETTINGS, and authenticate."""
         changed, settings = Signal(), self._settings
-
-        def http2(transport: ByteStream) -> Connection:
-            made = Connection(transport, client=True, settings=settings.wire(), upkeep=settings.upkeep(slower=slower))
-            made._freeze = FreezeGuard(made.wire)  # noqa: SLF001 - not part of the public class
-            return made
-
+        http2 = partial(DialedConnection, settings=settings, slower=slower)
         connection: ClientConnection
         if isinstance(connector, _WebConnector):
             connection = await connector.web.open(connector, http2)
@@ -297,8 +291,7 @@ class Dialer:
                     raise self._refusal(connection)
                 await changed.wait()
             if settings.authenticate is not None:
-                assert isinstance(connection, Connection)  # a web channel rejects this setting
-                connection._authority = settings.authority  # noqa: SLF001 - not public
+                assert isinstance(connection, DialedConnection)  # a web channel rejects this setting
                 await settings.authenticate(connection)
         except BaseException:
             # The connection runs in the channel's task group, which outlives this attempt.

@@ -116,7 +116,7 @@ class HandlerRunner:
         else:
             self._steps = self._work = Work(run_call(call), pacer, state.head.path, writer.cork, writer.uncork, step)
             if self.is_unary or not state.client_streaming:
-                state.stream._call_start = self._work  # noqa: SLF001
+                state.stream.call_start = self._work
             if pacer.running_limits and state.deadline is not None and not self._work.admit(_timeout_of(call), writer):
                 _shed(call)
         return self._steps
@@ -140,7 +140,7 @@ class HandlerRunner:
         """Release ``call``, whose handler has ended or will never start."""
         work = self._work
         state = call._call_state
-        self.scope = self.task = self._steps = self._work = state.stream._call_start = None  # noqa: SLF001
+        self.scope = self.task = self._steps = self._work = state.stream.call_start = None
         if self._cancellation is not None:
             self._cancellation.end()
             self._cancellation = None

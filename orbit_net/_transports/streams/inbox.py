@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._rpc.transport.stream import Stream
+from orbit_net._rpc.transport.stream import ConnectionStream
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,7 +41,7 @@ class Inbox:
     def has_data(self) -> bool:
         """Whether a message, or a part of one, is unread."""
         stream = self._state.stream
-        return bool(stream.inbox or self._state.unfinished is not None or stream._buffered)  # noqa: SLF001
+        return bool(stream.inbox or self._state.unfinished is not None or stream.buffered)
 
     @property
     def is_exhausted(self) -> bool:
@@ -54,14 +54,14 @@ class Inbox:
         self._paused_at = timers.now()
         if self._timer is None:
             self._timer = timers.add(self._paused_at + LONG_PAUSE, self)
-        if isinstance(stream, Stream):  # that of a web client reports no arrivals
+        if isinstance(stream, ConnectionStream):  # that of a web client reports no arrivals
             stream.watch(self)
         self.set()
 
     def resume(self) -> None:
         """End a pause."""
         self._paused_at = None
-        if isinstance(stream := self._state.stream, Stream):
+        if isinstance(stream := self._state.stream, ConnectionStream):
             stream.watch(None)
 
     def set(self) -> None:

@@ -160,7 +160,7 @@ async def test_cancel_wakes_a_task_waiting_in_recv_message():
                 assert raised.value.status is Status.CANCELLED
 
             tasks.start_soon(receive)
-            await until(lambda: call._call.stream._waiter is not None)
+            await until(lambda: call._call.stream.waiter is not None)
             await call.cancel()
         await assert_no_leaks(server, channel)
 
@@ -174,7 +174,7 @@ async def test_second_concurrent_receiver_on_a_call_is_rejected():
                 assert await call.recv_message() == b"x"
 
             tasks.start_soon(receive)
-            await until(lambda: call._call.stream._waiter is not None)
+            await until(lambda: call._call.stream.waiter is not None)
             with pytest.raises(LocalProtocolError, match="already receiving"):
                 await call.recv_message()
             await call.send_message(b"x")

@@ -14,8 +14,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._rpc.client.connection import DialedConnection
 from orbit_net._rpc.client.subchannel import queue_of
-from orbit_net._rpc.transport.connection import Connection
 
 if TYPE_CHECKING:
     from orbit_net._rpc.client.pool.endpoint import Endpoint
@@ -38,14 +38,14 @@ class Liveness:
     def _subchannels(self) -> list[Subchannel]:
         return [one for member in self._endpoint.members for one in member.channel.transport.subchannels]
 
-    def _connections(self) -> list[Connection]:
+    def _connections(self) -> list[DialedConnection]:
         usable = [connection for one in self._subchannels() for connection in queue_of(one).connections]
-        return [connection for connection in usable if isinstance(connection, Connection)]
+        return [connection for connection in usable if isinstance(connection, DialedConnection)]
 
     @property
     def is_responsive(self) -> bool:
         """Whether there is a connection without an unanswered check."""
-        return any(not connection._is_unanswered for connection in self._connections())  # noqa: SLF001
+        return any(not connection.is_unanswered for connection in self._connections())
 
     def has_input_since(self, when: float) -> bool:
         """Return whether anything has arrived from the peer after ``when``."""
@@ -57,7 +57,7 @@ class Liveness:
         if now >= self._checked_at + _MIN_INTERVAL:
             self._checked_at = now
             for connection in self._connections():
-                connection._check_peer(self._changed.set)  # noqa: SLF001 - not part of the public class
+                connection.check_peer(self._changed.set)
 
     async def confirm(self) -> None:
         """Send a check, and wait until the peer responds or no connection is left."""

@@ -55,7 +55,7 @@ def outcome_by(stream: AttemptStream | StreamOutcome, deadline: float | None) ->
     if outcome.status is not _CANCELLED or deadline is None:
         return outcome
     slack = _CLOCK_SLACK if outcome == _TONIC_TIMEOUT else 0.0
-    is_late = getattr(stream, "_ended_at", -inf) + slack >= deadline
+    is_late = getattr(stream, "ended_at", -inf) + slack >= deadline
     return Outcome(Status.DEADLINE_EXCEEDED, DEADLINE_MESSAGE) if is_late else outcome
 
 

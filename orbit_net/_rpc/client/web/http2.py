@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
     from orbit_net._rpc.transport.connection import Connection
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.stream import ConnectionStream
 
 
 class Http2Client(WebConnection):
@@ -82,7 +82,7 @@ class Http2Client(WebConnection):
 class _Exchange:
     """Passes on what arrives at once, and withholds its flow-control credit while the stream is full."""
 
-    def __init__(self, raw: Stream, stream: WebClientStream) -> None:
+    def __init__(self, raw: ConnectionStream, stream: WebClientStream) -> None:
         self._raw = raw
         self._stream = stream
         self._has_head = False
@@ -137,7 +137,7 @@ class _Exchange:
         return has_room
 
     def write_now(self, size: int) -> bool:
-        return self._raw._write_now(size)  # noqa: SLF001 - not public
+        return self._raw.write_now(size)
 
     async def room(self) -> None:
         await self._raw.room()

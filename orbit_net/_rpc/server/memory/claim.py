@@ -10,7 +10,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._rpc.reading.reading import Supervisor
-from orbit_net._rpc.transport.stream import Stream
+from orbit_net._rpc.transport.stream import ConnectionStream
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class Claim(Supervisor):
         """Let the message continue to arrive, or be decoded."""
         self.wake()
         stream = self.stream
-        if isinstance(stream, Stream):
+        if isinstance(stream, ConnectionStream):
             wire = stream.connection.wire
             state = wire.streams.get(stream.id)
             if state is not None and state.wanted and wire.expect_message(stream.id):
@@ -104,4 +104,4 @@ class Claim(Supervisor):
 
 def is_receiving(stream: Any) -> bool:
     """Return whether a task waits for input of a stream."""
-    return stream._waiter is not None if isinstance(stream, Stream) else bool(stream._waiting)  # noqa: SLF001
+    return stream.waiter is not None if isinstance(stream, ConnectionStream) else bool(stream.is_waiting)

@@ -1,12 +1,11 @@
 """Adds up the memory that a server's open calls hold, for each connection."""
-# ruff: noqa: SLF001 - the buffers of a stream are not part of its public API
 
 from __future__ import annotations
 
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from orbit_net._rpc.transport.stream import Stream
+from orbit_net._rpc.transport.stream import ConnectionStream
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -63,7 +62,7 @@ class Survey:
                 self._add(stream, call, claims.get(stream))
 
     def _add(self, stream: CallStream, call: OpenCall, claim: Claim | None) -> None:
-        buffered = total = stream._buffered + len(stream.inbox) * _MESSAGE_OVERHEAD
+        buffered = total = stream.buffered + len(stream.inbox) * _MESSAGE_OVERHEAD
         if claim is not None:
             total += claim.working
         decoded = dropped = surplus = 0
@@ -106,8 +105,8 @@ def connection_of(stream: CallStream) -> object:
 
 def is_starved(stream: Any) -> bool:
     """Return whether a message is half received, and the client is free to send more of it."""
-    if not isinstance(stream, Stream):
-        return bool(stream._waiting and stream._buffered)
+    if not isinstance(stream, ConnectionStream):
+        return bool(stream.is_waiting and stream.buffered)
     wire = stream.connection.wire
     state = wire.streams.get(stream.id)
     if state is None or not state.deframer.missing:

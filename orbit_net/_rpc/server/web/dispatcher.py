@@ -93,7 +93,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.server.web.bindings import Binding
     from orbit_net._rpc.server.web.exchange import Exchange
     from orbit_net._rpc.server.web.settings import WebSettings
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.stream import ConnectionStream
 
     Call = ServerStream[Any, Any]
     Route = Callable[[Request], Callable[[Exchange], Call | None] | None]
@@ -211,7 +211,7 @@ class Dispatcher:
             self.json is not None and media_type(content_type) == b"application/grpc+json"
         )
 
-    def dispatch_stream(self, stream: Stream) -> Call | None:
+    def dispatch_stream(self, stream: ConnectionStream) -> Call | None:
         """Dispatch an HTTP/2 request that this :meth:`takes`."""
         return self.dispatch(Http2Exchange(stream, self._context.timers))
 

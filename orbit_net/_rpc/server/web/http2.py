@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.http2 import HeaderTemplate
     from orbit_net._rpc.http2.header_block import Field
-    from orbit_net._rpc.transport.stream import Stream
+    from orbit_net._rpc.transport.stream import ConnectionStream
     from orbit_net._rpc.transport.timers import Timers
 
 
@@ -36,7 +36,7 @@ class Http2Exchange(Exchange):
 
     has_trailers = True
 
-    def __init__(self, stream: Stream, timers: Timers) -> None:
+    def __init__(self, stream: ConnectionStream, timers: Timers) -> None:
         block, connection = stream.headers, stream.connection
         assert block is not None
         # Equal header blocks are the same object while the HPACK table is unchanged, so most calls skip the parsing.
@@ -71,7 +71,7 @@ class Http2Exchange(Exchange):
         return sum(map(len, self._stream.inbox))
 
     def discard(self) -> None:
-        self._stream._discard_input()  # noqa: SLF001 - not part of the public class
+        self._stream.discard_input()
 
     def take(self) -> bytes:
         stream = self._stream

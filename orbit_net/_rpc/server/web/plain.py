@@ -92,9 +92,9 @@ class ConnectUnary(Connect):
     def _lacking(self) -> int:
         return (self.headers.content_length or self._deframer.limit) - len(self._body)
 
-    def _discard_input(self) -> None:
+    def discard_input(self) -> None:
         self._body = b""
-        super()._discard_input()
+        super().discard_input()
 
     def _pull_pieces(self) -> bool:
         data, size = self.exchange.take(), max(1, min(HIGH_WATER, self._deframer.limit))

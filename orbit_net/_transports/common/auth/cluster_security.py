@@ -45,6 +45,7 @@ from anyio.streams.tls import TLSAttribute
 from orbit_net._base.contracts import approves, discard, is_pending, plain
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument, shown
+from orbit_net._rpc.client.connection import DialedConnection
 from orbit_net._rpc.client.response import outcome_of
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.server.node_tokens import HANDSHAKE
@@ -262,7 +263,8 @@ def tls_of(security: ClusterSecurity | None, tls: Tls | None) -> Tls | TlsConfig
 def _request(connection: Connection) -> HeaderTemplate:
     """Return the headers of a handshake. A proxy must route it as it does the connection's calls."""
     is_plaintext = attribute_of(connection.attributes, TLSAttribute.tls_version) is None
-    authority = connection._authority or "orbit"  # noqa: SLF001 - not public
+    configured = connection.authority if isinstance(connection, DialedConnection) else None
+    authority = configured or "orbit"
     return HeaderTemplate(
         [
             (b":method", b"POST"),

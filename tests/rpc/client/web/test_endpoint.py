@@ -84,7 +84,7 @@ async def test_shared_credentials_negotiate_each_channels_http_version_through_a
                 async with Channel(target, protocol=protocol, codec=RawCodec(), tls=tls, proxy=tunnel.url) as channel:
                     assert await EchoStub(channel).unary(b"a") == b"a"
                     found.append(type(channel.subchannel.connection).__name__)
-    assert found == ["Http1Pool", "Http2Client", "Connection"]
+    assert found == ["Http1Pool", "Http2Client", "DialedConnection"]
 
 
 async def test_blocking_channel_takes_a_protocol():
