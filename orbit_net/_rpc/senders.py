@@ -16,15 +16,15 @@ class Senders:
 
     A sender waits for room *before* it queues its message, so a send that is cancelled has sent nothing. ``full`` means
     that the last message filled the stream's queue. ``waiting`` has an entry for each sender that has or awaits the
-    turn.
+    turn, and ``holder`` is the ID of the task that has it.
     """
 
-    __slots__ = ("_holder", "full", "waiting")
+    __slots__ = ("full", "holder", "waiting")
 
     def __init__(self) -> None:
         self.full = False
         self.waiting: deque[Any] = deque()
-        self._holder: int | None = None
+        self.holder: int | None = None
 
     @property
     def blocked(self) -> bool:
@@ -59,7 +59,7 @@ class _Turn:
         await anyio.lowlevel.checkpoint_if_cancelled()
         senders = self._senders
         task = id(current_backend().current_task())  # far cheaper than anyio.get_current_task()
-        if task == senders._holder:  # noqa: SLF001 - a hook sends a message of its own
+        if task == senders.holder:  # a hook sends a message of its own
             return
         self._task = task
         senders.waiting.append(self)
@@ -70,7 +70,7 @@ class _Turn:
             except BaseException:
                 self._leave()
                 raise
-        senders._holder = task  # noqa: SLF001
+        senders.holder = task
 
     async def __aexit__(self, *_: object) -> None:
         if self._task is not None:
@@ -78,7 +78,7 @@ class _Turn:
 
     def _leave(self) -> None:
         senders = self._senders
-        if senders._holder == self._task:  # noqa: SLF001
-            senders._holder = None  # noqa: SLF001
+        if senders.holder == self._task:
+            senders.holder = None
         senders.waiting.remove(self)
         senders.advance()

@@ -103,8 +103,6 @@ def _as_of_now(options: dict[str, Any]) -> dict[str, Any]:
 
 
 class _Handlers(handlers.Handlers):
-    _sees_unknown_methods = True
-
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         inherited_deadline.set(None)
         state = call._call_state
@@ -134,6 +132,7 @@ class Server(server.Server):
 
     _orbit_connection_limits = ConnectionLimits(total=sys.maxsize, per_peer=sys.maxsize)  # no argument could raise them
     _orbit_handlers_class = _Handlers
+    _orbit_sees_unknown_methods = True
     # grpclib's close() leaves connections open, so a reply that was just sent always arrives.
     _orbit_waits_for_idle = True
 
@@ -143,6 +142,8 @@ class ChannelFor(testing.ChannelFor):
 
     _orbit_channel_class = Channel
     _orbit_server_class = Server
+    _orbit_handlers_class = _Handlers
+    _orbit_sees_unknown_methods = True
 
     async def open(self) -> client.Channel:  # type: ignore[override]
         """Open the in-memory server and the channel, and return the channel. Handlers get their callers' contexts."""

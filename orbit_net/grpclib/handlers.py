@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakKeyDictionary
 
 import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net.errors import RpcError
+from orbit_net.grpclib._call_gate import CallGate
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -28,26 +28,19 @@ class Handlers:
     ``ServerSettings.cleanup_timeout``.
     """
 
-    _sees_unknown_methods = False
-
     def __init__(self, cleanup: float) -> None:
         self._cleanup = cleanup
         self._running: dict[ServerStream[Any, Any], None] = {}
-        self._admitted: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
-        """The result of ``_admit`` for each connection."""
-        self._admit: Callable[[], object] | None = None
-        """Called before the first handler of each connection. If it raises, the call fails."""
-        self._is_closing = False
-        self._closer: ServerStream[Any, Any] | None = None
-        """The call whose handler has closed the server. Its connection stays open for the reply."""
+        self._gate = CallGate()
 
     async def __call__(self, call: ServerStream[Any, Any], proceed: Callable[[Any], Awaitable[None]]) -> None:
         """Run the handler of a call."""
-        if self._is_closing:
+        gate = self._gate
+        if gate.is_closing:
             raise GRPCError(Status.UNAVAILABLE, _CLOSED)
         state = call._call_state
-        if self._admit is not None and (connection := state.stream.connection) not in self._admitted:
-            self._admitted[connection] = self._admit()
+        if gate.admit is not None and (connection := state.stream.connection) not in gate.admitted:
+            gate.admitted[connection] = gate.admit()
         state.runner.cleanup_timeout = self._cleanup
         self._running[call] = None
         try:

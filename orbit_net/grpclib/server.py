@@ -83,6 +83,7 @@ class Server(grpclib.server.Server):
     """
 
     _orbit_handlers_class = Handlers
+    _orbit_sees_unknown_methods = False
     _orbit_waits_for_idle = False
     _orbit_connection_limits = server.ConnectionLimits()
 
@@ -102,7 +103,7 @@ class Server(grpclib.server.Server):
         settings = replace(
             server_settings(config),
             connections=self._orbit_connection_limits,
-            hide_methods=running._sees_unknown_methods,  # noqa: SLF001
+            hide_methods=self._orbit_sees_unknown_methods,
         )
         made = server.Server(
             handlers,
@@ -111,7 +112,7 @@ class Server(grpclib.server.Server):
             settings=settings,
             interceptors=[running],
         )
-        self.__take(made, running)
+        self.__take(made, running, None)
         self._config = (config or Configuration()).__for_server__()
 
     @classmethod
@@ -121,14 +122,14 @@ class Server(grpclib.server.Server):
         ``running`` is the server's interceptor that tracks running handlers, so that closing can cancel them.
         """
         made = cls.__new__(cls)
-        made.__take(opened, running)  # noqa: SLF001 - of this class
-        made._server = BoundSockets()  # noqa: SLF001
+        made.__take(opened, running, BoundSockets())  # noqa: SLF001 - of this class
         return made
 
-    def __take(self, made: server.Server, running: Handlers) -> None:
+    def __take(self, made: server.Server, running: Handlers, sockets: BoundSockets | None) -> None:
         self.__served = made
         self._orbit_handlers = running
-        self._server: Any = None
+        self.__gate = running._gate  # noqa: SLF001 - from the public class to its component
+        self._server: Any = sockets
         self.__dispatch__ = made.__dispatch__
         self.__admitting: set[_Admitted] = set()  # the tokens that the running override has got
 
@@ -141,6 +142,8 @@ class Server(grpclib.server.Server):
         token = _Admitted()
         self.__admitting.add(token)
         return token
+
+    __own_factory = staticmethod(_protocol_factory)
 
     def __admit(self) -> _Admitted:
         try:
@@ -156,9 +159,9 @@ class Server(grpclib.server.Server):
 
     def __connections(self) -> frozenset[object]:
         """Return one object for each open connection, for programs that count grpclib's ``_handlers``."""
-        if self._orbit_handlers._admit is None:  # noqa: SLF001 - not public
+        if self.__gate.admit is None:
             return frozenset(self.__served.connections)
-        admitted = self._orbit_handlers._admitted  # noqa: SLF001
+        admitted = self.__gate.admitted
         return frozenset({*self.__admitting, *(token for each, token in admitted.items() if not each.closed)})
 
     if not TYPE_CHECKING:  # type checkers would accept any name
@@ -192,8 +195,8 @@ class Server(grpclib.server.Server):
             raise RuntimeError("cannot start the server: it was started already")
         if sum(given is not None for given in (path, sock, port if host is None else host)) != 1:
             raise ValueError("specify exactly one of host and port, path, or sock")
-        if getattr(self._protocol_factory, "__func__", None) is not _OWN_FACTORY:
-            self._orbit_handlers._admit = self.__admit  # noqa: SLF001 - not public
+        if getattr(self._protocol_factory, "__func__", None) is not self.__own_factory:
+            self.__gate.admit = self.__admit
         sockets: list[socket.socket] = []
         if sock is not None:
             sock.listen(backlog)
@@ -223,12 +226,12 @@ class Server(grpclib.server.Server):
         """
         served = self.__started()
         running = self._orbit_handlers
-        if running._is_closing:  # noqa: SLF001 - not public
+        if self.__gate.is_closing:
             return
         call = served._closing_call()  # noqa: SLF001
         if served._close_when_read(call, running.cancel, waits_for_idle=self._orbit_waits_for_idle):  # noqa: SLF001
-            running._is_closing = True  # noqa: SLF001
-            running._closer = call  # noqa: SLF001
+            self.__gate.is_closing = True
+            self.__gate.closer = call
         else:
             served.close()
             running.cancel()
@@ -236,7 +239,7 @@ class Server(grpclib.server.Server):
     async def wait_closed(self) -> None:
         """Wait until the server and its handlers have ended. Raises :class:`RuntimeError` before :meth:`start`."""
         served = self.__started()
-        closer = self._orbit_handlers._closer  # noqa: SLF001 - not public
+        closer = self.__gate.closer
         if closer is not None and closer._call_state.runner.task is current_backend().current_task():
             # The server is waiting for this very handler, which either has replied or now cannot.
             if closer._call_state.sent:
@@ -262,6 +265,3 @@ class Server(grpclib.server.Server):
 
     def __repr__(self) -> str:
         return f"<grpclib {self.__served!r}>"
-
-
-_OWN_FACTORY: Final = Server._protocol_factory  # noqa: SLF001

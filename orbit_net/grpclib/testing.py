@@ -11,6 +11,7 @@ from orbit_net.grpclib._forwarding import other_names
 from orbit_net.grpclib.client import Channel
 from orbit_net.grpclib.config import channel_settings, server_settings
 from orbit_net.grpclib.encoding.proto import status_details_codec as details_codec
+from orbit_net.grpclib.handlers import Handlers
 from orbit_net.grpclib.server import CLEANUP, Server
 
 if TYPE_CHECKING:
@@ -30,6 +31,8 @@ class ChannelFor(testing.ChannelFor):
 
     _orbit_channel_class = Channel
     _orbit_server_class = Server
+    _orbit_handlers_class = Handlers
+    _orbit_sees_unknown_methods = False
 
     def __init__(
         self,
@@ -37,13 +40,13 @@ class ChannelFor(testing.ChannelFor):
         codec: CodecBase | None = None,
         status_details_codec: StatusDetailsCodecBase | None = None,
     ) -> None:
-        running = self._orbit_server_class._orbit_handlers_class(CLEANUP)  # noqa: SLF001 - not public
+        running = self._orbit_handlers_class(CLEANUP)
         super().__init__(
             services,
             returning_bytes(codec),
             returning_bytes(details_codec(codec, status_details_codec)),
             settings=channel_settings(None),
-            server_settings=replace(server_settings(None), hide_methods=running._sees_unknown_methods),  # noqa: SLF001
+            server_settings=replace(server_settings(None), hide_methods=self._orbit_sees_unknown_methods),
             server_interceptors=[running],
         )
         self._server = self._orbit_server_class.over(self.server, running)

@@ -94,6 +94,14 @@ class _ConventionalTraces(Traces):
 
     _traced: ClassVar = _ConventionalCall
 
+    def start(self) -> None:
+        """Trace new calls. Unlike :meth:`open`, this does not count as explicit tracing."""
+        self._subscribe()
+
+    def stop(self) -> None:
+        """Trace no new calls. Unlike :meth:`close`, this does not end the spans in flight."""
+        self._unsubscribe()
+
     def _begin(self, call: CallRecord) -> None:
         # The adapter's calls are left to grpcio's instrumentation. They include the OTLP exporter's own.
         if call.is_grpcio or (call.side == "client" and get_value("suppress_instrumentation")):
@@ -118,7 +126,7 @@ class _Automatic:
     def __init__(self) -> None:
         self._lock = fork_safe_lock()
         self._owners: dict[object, TracerProvider | None] = {}
-        self._traces: Traces | None = None
+        self._traces: _ConventionalTraces | None = None
         self._provider: TracerProvider | None = None
         explicit.on_change = self._update
 
@@ -142,11 +150,11 @@ class _Automatic:
             is_wanted = bool(self._owners) and not explicit.open
             provider = next((one for one in reversed(self._owners.values()) if one is not None), None)
             if self._traces is not None and not (is_wanted and provider is self._provider):
-                self._traces._unsubscribe()  # noqa: SLF001 - close() would end the spans in flight
+                self._traces.stop()
                 self._traces = None
             if is_wanted and self._traces is None:
                 self._traces, self._provider = _ConventionalTraces(provider), provider
-                self._traces._subscribe()  # noqa: SLF001 - open() would make it explicit
+                self._traces.start()
 
 
 automatic: Final = _Automatic()

@@ -52,9 +52,11 @@ class TracedCall(CallObserver):
 
     __slots__ = ("_attempts", "_context", "_conventions", "_delayed", "_name", "_span", "_traces")
 
-    def __init__(self, traces: Traces, span: Span, context: Context, name: str, side: Side) -> None:
+    def __init__(
+        self, traces: Traces, conventions: Conventions, span: Span, context: Context, name: str, side: Side
+    ) -> None:
         self._traces = traces
-        self._conventions = traces._conventions  # noqa: SLF001 - not part of the public class
+        self._conventions = conventions
         self._span = span
         self._context = context
         self._name = name
@@ -231,7 +233,7 @@ class Traces:
         return span_name(call), attributes
 
     def _record(self, call: CallRecord, span: Span, context: Context) -> None:
-        traced = self._traced(self, span, context, _dotted(call), call.side)
+        traced = self._traced(self, self._conventions, span, context, _dotted(call), call.side)
         self.open_calls.add(traced)
         call.observers.append(traced)
         call.tells = True

@@ -12,8 +12,9 @@ import pytest
 
 from orbit_net import grpcio as grpc
 from orbit_net._rpc.transport.sockets.socket import lookup
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net.grpcio import aio
-from orbit_net.net import TcpAddress, Timers
+from orbit_net.net import TcpAddress
 
 pytestmark = pytest.mark.slow
 

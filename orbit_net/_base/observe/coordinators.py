@@ -39,7 +39,11 @@ class _OpenCoordinators:
 
     def __init__(self) -> None:
         self._readers: WeakKeyDictionary[object, Callable[[Any], CoordinatorStatus]] = WeakKeyDictionary()
-        reset_in_child(self, lambda registry: registry._readers.clear())  # noqa: SLF001 - of this class
+        reset_in_child(self, _OpenCoordinators.clear)
+
+    def clear(self) -> None:
+        """Forget all coordinators."""
+        self._readers.clear()
 
     def add(self, coordinator: object, read: Callable[[Any], CoordinatorStatus]) -> None:
         """Add a coordinator, whose status ``read(coordinator)`` returns."""

@@ -68,9 +68,7 @@ def observe_or_count(observer: Observer, counter: Counter, *kinds: type[Event]) 
 
     Creating the four events of an actor's invocation would take a fifth of a local call.
     """
-    observation = Observation(observer, kinds)
-    observation._counter = counter  # noqa: SLF001 - not public
-    return _subscribe(observation)
+    return _subscribe(_CountingObservation(observer, kinds, counter))
 
 
 def _subscribe(observation: Observation) -> Observation:
@@ -114,13 +112,12 @@ def _publish() -> None:
 class Observation:
     """A subscription to events. It lasts until :meth:`close` or the end of its ``with`` block."""
 
-    __slots__ = ("_counter", "_failing", "closed", "kinds", "observer")
+    __slots__ = ("_failing", "closed", "kinds", "observer")
 
     def __init__(self, observer: Observer, kinds: tuple[type[Event], ...]) -> None:
         self.kinds = kinds
         self.observer = observer
         self.closed = False
-        self._counter: Counter | None = None
         self._failing = LogRateLimiter(OUTAGE)
 
     @property
@@ -139,7 +136,6 @@ class Observation:
         """Unsubscribe the observer. It gets no further events, not even for calls in progress. Idempotent."""
         self.closed = True
         self.observer = _ignore  # open connections still reference this subscription
-        self._counter = None
         notice_fork()
         with _changing:
             if self in _open:
@@ -157,6 +153,21 @@ class Observation:
     def __repr__(self) -> str:
         kinds = ", ".join(kind.__name__ for kind in self.kinds)
         return f"<Observation of {kinds}, closed>" if self.closed else f"<Observation of {kinds} by {self.observer!r}>"
+
+
+class _CountingObservation(Observation):
+    """A subscription of metrics, which can also take counts in place of events."""
+
+    __slots__ = ("counter",)
+
+    def __init__(self, observer: Observer, kinds: tuple[type[Event], ...], counter: Counter) -> None:
+        super().__init__(observer, kinds)
+        self.counter: Counter | None = counter
+
+    def close(self) -> None:
+        """Unsubscribe the observer and the counter."""
+        self.counter = None
+        super().close()
 
 
 def _ignore(event: Any, /) -> None:
@@ -187,13 +198,14 @@ class CallObservation:
 class Observers(dict[type[Event], tuple[Observation, ...]]):
     """An :class:`Audience`: maps each event class to its subscriptions, computed on first use."""
 
-    __slots__ = ("_observations", "only_counts")
+    __slots__ = ("_counting", "_observations", "only_counts")
 
     def __init__(self, observations: tuple[Observation, ...]) -> None:
         # Never empty, so that an audience is truthy.
         super().__init__({Event: observations})
         self._observations = observations
-        self.only_counts = all(one._counter is not None for one in observations)  # noqa: SLF001
+        self._counting = [one for one in observations if isinstance(one, _CountingObservation)]
+        self.only_counts = len(self._counting) == len(observations)
 
     def __missing__(self, kind: type[Event]) -> tuple[Observation, ...]:
         found = self[kind] = tuple(one for one in self._observations if issubclass(kind, one.kinds))
@@ -209,8 +221,8 @@ class Observers(dict[type[Event], tuple[Observation, ...]]):
 
     def count(self, kind: type[Event], labels: tuple[str, ...], seconds: float) -> None:
         """Pass the labels and the seconds of an event to the counters that are still subscribed."""
-        for observation in self._observations:
-            if (counter := observation._counter) is not None:  # noqa: SLF001
+        for observation in self._counting:
+            if (counter := observation.counter) is not None:
                 counter(kind, labels, seconds)
 
     def __repr__(self) -> str:

@@ -17,6 +17,7 @@ from orbit_net._base.validation import shown
 from orbit_net._rpc.client.connection import DialedConnection
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.client.resolver.registry import DnsResolver
+from orbit_net._rpc.transport.sockets.connect_errors import connect_error_for
 from orbit_net._rpc.transport.sockets.connector import connect_with
 from orbit_net._rpc.transport.sockets.happy_eyeballs import interleave, race
 from orbit_net._rpc.transport.sockets.loss import CONNECTION_LIMIT
@@ -259,7 +260,7 @@ class Dialer:
         except TimeoutError:
             version = "HTTP" if isinstance(connector, _WebConnector) else "HTTP/2"
             text = f"no {version} connection to {self._name} within {limit:g} s"
-            raise ConnectError(text)._instead_of(TimeoutError(text)) from None  # noqa: SLF001 - not public
+            raise connect_error_for(text, TimeoutError(text)) from None
         except OrbitError as error:
             raise ConnectError(f"cannot connect to {self._name}: {error}") from error
         except BaseException as error:

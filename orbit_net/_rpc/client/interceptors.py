@@ -46,16 +46,13 @@ class OutgoingCall:
     can still be added. A unary call can be repeated: see :meth:`wait_for_status`.
     """
 
-    __slots__ = ("_call", "_metadata", "_request", "_runs", "_stream", "opened", "scope")
+    __slots__ = ("_call", "_interception", "_stream", "opened", "scope")
 
-    def __init__(self, stream: ClientStream[Any, Any], attempt: Call, scope: anyio.CancelScope) -> None:
-        self._request: tuple[Any, bool] | None = None
-        """While the interceptors of a unary call run: its message, and whether to compress it."""
-        self._runs: dict[Chain, tuple[_Snapshot, _Snapshot]] = {}
-        self._stream = stream
-        self._call = attempt
-        self._metadata: Metadata | None = None
-        self.scope = scope
+    def __init__(self, interception: Interception) -> None:
+        self._interception = interception
+        self._stream = interception.stream
+        self._call = interception.call
+        self.scope = interception.scope
         self.opened = False
 
     @property
@@ -66,7 +63,7 @@ class OutgoingCall:
     @property
     def _request_type(self) -> Any:
         """The class of the requests, through which ``descriptor_of`` finds the method."""
-        return self._stream._request_type  # noqa: SLF001
+        return self._interception.request_type
 
     @property
     def authority(self) -> str:
@@ -76,9 +73,10 @@ class OutgoingCall:
     @property
     def metadata(self) -> Metadata:
         """The mutable request metadata. Values are text, or bytes for keys that end in ``-bin``."""
-        if self._metadata is None:
-            self._metadata = decode_metadata(self._call.fields)
-        return self._metadata
+        interception = self._interception
+        if interception.metadata is None:
+            interception.metadata = decode_metadata(self._call.fields)
+        return interception.metadata
 
     @property
     def deadline(self) -> Deadline | None:
@@ -92,7 +90,7 @@ class OutgoingCall:
     @deadline.setter
     def deadline(self, deadline: Deadline) -> None:
         if self.opened:
-            if not self._may_repeat:
+            if not self._interception.may_repeat:
                 raise LocalProtocolError("the deadline cannot be changed after the call is sent")
             if (current := self.deadline) is not None and remaining(current) <= remaining(deadline):
                 return
@@ -156,9 +154,11 @@ class OutgoingCall:
         """
         if not self.opened:
             raise LocalProtocolError(f"an interceptor waited for the status of {self.method} before it called next()")
-        if self._request is None:
+        request = self._interception.request
+        if request is None:
             return None
-        call, (message, compress) = self._call, self._request
+        call = self._call
+        message, compress = request
         try:
             if not self._stream.sent:
                 await self._stream.send_message(message, compress=compress)
@@ -175,81 +175,36 @@ class OutgoingCall:
                 raise
             return call.status
 
-    @property
-    def _may_repeat(self) -> bool:
-        return self._request is not None and self._call.status not in (None, Status.OK)
-
-    def _check_repetition(self) -> None:
-        if not self._may_repeat:
-            raise LocalProtocolError(
-                f"an interceptor called next() more than once for {self.method}; only a unary call can be repeated, "
-                "after 'await call.wait_for_status()' has returned an error status"
-            )
-
     async def send(self) -> None:
         """Send the request headers: the interceptor chain's last step.
 
         Raises :class:`LocalProtocolError` if they were already sent, unless a unary call has failed since.
         """
+        interception = self._interception
         try:
             if self.opened:
-                self._check_repetition()
-                self._stream._restart()  # noqa: SLF001
+                interception.check_repetition()
+                interception.restart()
             # Re-encode only if an interceptor accessed the metadata.
-            if self._metadata is not None:
-                self._call.set_fields(replace_metadata(self._call.fields, self._metadata))
+            if interception.metadata is not None:
+                self._call.set_fields(replace_metadata(self._call.fields, interception.metadata))
             self.opened = True
             await self._stream.start_request()
         except Exception:
             await failure_checkpoint()
             raise
 
-    async def _run(self, chain: Chain) -> None:
-        """Run the later interceptors, after undoing their previous run."""
-        if (previous := self._runs.get(chain)) is not None and self.opened:
-            self._check_repetition()
-            self._undo(*previous)
-        before = self._snapshot()
-        try:
-            await chain(self)
-        finally:
-            self._runs[chain] = before, self._snapshot()
-
-    def _snapshot(self) -> _Snapshot:
-        hooks = self._stream._hooks.own  # noqa: SLF001
-        return _Snapshot(
-            self._call.fields if self._metadata is None else (),
-            () if self._metadata is None else tuple(self._metadata.items()),
-            (0, 0, 0) if hooks is None else (len(hooks.sending), len(hooks.receiving), len(hooks.ending)),
-        )
-
-    def _undo(self, before: _Snapshot, after: _Snapshot) -> None:
-        """Take back what the interceptors between two snapshots did, unless another has changed it since."""
-        self._runs.clear()  # those of later interceptors, which this includes
-        if self._metadata is not None:
-            old, new = before.metadata(), after.metadata()
-            for key in {*old, *new}:
-                if old.getall(key, []) != new.getall(key, []) == self._metadata.getall(key, []):
-                    self._metadata.popall(key, None)
-                    self._metadata.extend([(key, value) for value in old.getall(key, [])])
-        hooks = self._stream._hooks.own  # noqa: SLF001
-        if hooks is not None:
-            sending, receiving, ending = map(slice, before.hooks, after.hooks)
-            finished = Hooks()
-            finished.ending = hooks.ending[ending]
-            del hooks.sending[sending], hooks.receiving[receiving], hooks.ending[ending]
-            finished.ended(*self._stream._ending())  # noqa: SLF001
-
     def __repr__(self) -> str:
         return f"<OutgoingCall {self.method} {'sent' if self.opened else 'new'}>"
 
 
 class _Snapshot(NamedTuple):
-    """The metadata of a call, still encoded or as pairs, and the numbers of its three kinds of hooks."""
+    """The metadata of a call, still encoded or as pairs, its hooks, and the number of each kind."""
 
     fields: Sequence[Field]
     pairs: tuple[tuple[str, Any], ...]
-    hooks: tuple[int, int, int]
+    hooks: Hooks | None
+    counts: tuple[int, int, int]
 
     def metadata(self) -> Metadata:
         return MultiDict(self.pairs) if self.pairs else decode_metadata(self.fields)
@@ -257,7 +212,11 @@ class _Snapshot(NamedTuple):
 
 def _continue(chain: Chain, call: OutgoingCall) -> Awaitable[None]:
     """The ``next`` of an interceptor that others follow. An interceptor may pass on a wrapper of its own."""
-    return call._run(chain) if type(call) is OutgoingCall and call._request is not None else chain(call)  # noqa: SLF001
+    if type(call) is OutgoingCall:
+        interception = call._interception  # noqa: SLF001 - from the public class to its component
+        if interception.request is not None:
+            return interception.run_rest(chain, call)
+    return chain(call)
 
 
 def chain_of(interceptors: Sequence[Interceptor[OutgoingCall]], rest: Chain | None = None) -> Chain | None:
@@ -273,16 +232,58 @@ class Interception:
 
     A cancel scope enforces the call's deadline on the interceptors. Cancellation while they run ends the call, because
     their side effects cannot be repeated.
+
+    The interceptors see it through an :class:`OutgoingCall`, to which it keeps no reference.
+
+    Args:
+        stream: The application's side of the call.
+        call: The call's state.
+        timers: The channel's timers.
+        request_type: The class of the requests.
+        request: While the interceptors of a unary call run: its message, and whether to compress it.
+        restart: Discards the failed attempts of a unary call.
+        ending: Returns the status and the message of the latest attempt.
+
+    Attributes:
+        metadata: The request metadata, once an interceptor has accessed it.
     """
 
-    __slots__ = ("_call", "_changed", "_deadline", "_done", "_outgoing", "_timers")
+    __slots__ = (
+        "_changed",
+        "_deadline",
+        "_done",
+        "_ending",
+        "_runs",
+        "_timers",
+        "call",
+        "metadata",
+        "request",
+        "request_type",
+        "restart",
+        "scope",
+        "stream",
+    )
 
     def __init__(
-        self, stream: ClientStream[Any, Any], call: Call, timers: Timers, request: tuple[Any, bool] | None
+        self,
+        stream: ClientStream[Any, Any],
+        call: Call,
+        timers: Timers,
+        *,
+        request_type: Any,
+        request: tuple[Any, bool] | None,
+        restart: Callable[[], None],
+        ending: Callable[[], tuple[Status, str | None]],
     ) -> None:
-        self._call = call
-        self._outgoing = OutgoingCall(stream, call, timers.new_scope())
-        self._outgoing._request = request  # noqa: SLF001
+        self.stream = stream
+        self.call = call
+        self.request_type = request_type
+        self.request = request
+        self.restart = restart
+        self.scope = timers.new_scope()
+        self.metadata: Metadata | None = None
+        self._ending = ending
+        self._runs: dict[Chain, tuple[_Snapshot, _Snapshot]] = {}
         self._timers = timers
         self._deadline = call.deadline
         self._done = False
@@ -290,7 +291,8 @@ class Interception:
 
     async def run(self, chain: Chain) -> None:
         """Run the chain. If it does not open the call, fail the call and raise its error."""
-        call, outgoing = self._call, self._outgoing
+        call = self.call
+        outgoing = OutgoingCall(self)
         # A channel timer is cheaper than a deadline on the scope, which costs 50 % more.
         timer = None if self._deadline is None else self._timers.add(self._deadline, self)
         refusal: Exception | None = None
@@ -312,7 +314,7 @@ class Interception:
             del refusal  # avoid a reference cycle with this frame
             if timer is not None:
                 self._timers.cancel(timer)
-            outgoing._request = None  # noqa: SLF001
+            self.request = None
             self._done = True
             self._changed.set()
         if outgoing.scope.cancelled_caught:
@@ -344,14 +346,66 @@ class Interception:
 
     def expire(self) -> None:
         """Cancel the chain at the original deadline, unless an interceptor has replaced that."""
-        if self._call.deadline == self._deadline:
-            self._outgoing.scope.cancel()
+        if self.call.deadline == self._deadline:
+            self.scope.cancel()
 
     def stop(self) -> None:
         """Cancel the interceptors, if they are still running, and end the call."""
         if not self._done:
-            self._call.finish(Failure(Status.CANCELLED, "the call was closed while it was being opened", urgent=True))
-            self._outgoing.scope.cancel()
+            self.call.finish(Failure(Status.CANCELLED, "the call was closed while it was being opened", urgent=True))
+            self.scope.cancel()
+
+    # --- repeating a unary call ---
+
+    @property
+    def may_repeat(self) -> bool:
+        """Whether this is a unary call that has failed."""
+        return self.request is not None and self.call.status not in (None, Status.OK)
+
+    def check_repetition(self) -> None:
+        """Raise :class:`LocalProtocolError` unless the call may be sent again."""
+        if not self.may_repeat:
+            raise LocalProtocolError(
+                f"an interceptor called next() more than once for {self.stream.method}; only a unary call can be "
+                "repeated, after 'await call.wait_for_status()' has returned an error status"
+            )
+
+    async def run_rest(self, chain: Chain, outgoing: OutgoingCall) -> None:
+        """Run the later interceptors, after undoing their previous run."""
+        if (previous := self._runs.get(chain)) is not None and outgoing.opened:
+            self.check_repetition()
+            self._undo(*previous)
+        before = self._snapshot()
+        try:
+            await chain(outgoing)
+        finally:
+            self._runs[chain] = before, self._snapshot()
+
+    def _snapshot(self) -> _Snapshot:
+        hooks = self.stream._hooks.own  # noqa: SLF001 - an accessor would cost a call per interceptor
+        return _Snapshot(
+            self.call.fields if self.metadata is None else (),
+            () if self.metadata is None else tuple(self.metadata.items()),
+            hooks,
+            (0, 0, 0) if hooks is None else (len(hooks.sending), len(hooks.receiving), len(hooks.ending)),
+        )
+
+    def _undo(self, before: _Snapshot, after: _Snapshot) -> None:
+        """Take back what the interceptors between two snapshots did, unless another has changed it since."""
+        self._runs.clear()  # those of later interceptors, which this includes
+        if self.metadata is not None:
+            old, new = before.metadata(), after.metadata()
+            for key in {*old, *new}:
+                if old.getall(key, []) != new.getall(key, []) == self.metadata.getall(key, []):
+                    self.metadata.popall(key, None)
+                    self.metadata.extend([(key, value) for value in old.getall(key, [])])
+        hooks = after.hooks
+        if hooks is not None:
+            sending, receiving, ending = map(slice, before.counts, after.counts)
+            finished = Hooks()
+            finished.ending = hooks.ending[ending]
+            del hooks.sending[sending], hooks.receiving[receiving], hooks.ending[ending]
+            finished.ended(*self._ending())
 
 
 def contained(error: BaseException, peer: object, log: Logger) -> OrbitError:

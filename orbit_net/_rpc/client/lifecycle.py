@@ -247,6 +247,12 @@ class Call:
     """Set while the call is closed when the application drops it."""
     like_grpclib = False
     """Whether an exit waits for the status however much of the response is unread."""
+    adapter: object = None
+    """A grpclib channel, which closes when it is dropped: kept alive until the call is closed."""
+    listeners: object = None
+    """That channel's listeners, to which the hooks refer only weakly."""
+    captured: tuple[Any, bytes] | None = None
+    """The message of the next send, and its encoding at an earlier time."""
     _bidi_rule = _WAIT  # until a reply is read after the end of the request
     _reader_rule = _AFTER_RECEIVE  # from then on
     _stream_shortage: str | None = None  # why the previous attempt timed out without a stream
@@ -872,7 +878,7 @@ class _SlowExit:
         self._timer: Timer | None = None
 
     def __enter__(self) -> None:
-        if self._timers._is_home():  # noqa: SLF001 - the timers are not thread-safe
+        if self._timers.is_home():  # the timers are not thread-safe
             self._due = self._timers.now() + _SLOW_EXIT
             self._timer = self._timers.add(self._due, self)
 

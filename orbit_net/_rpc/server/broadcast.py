@@ -30,7 +30,7 @@ def broadcast(message: Any, calls: Iterable[Call], *, compress: bool = True, max
         state = call._call_state
         key = id(state.context), state.reply_type
         if (data := encoded.get(key)) is None or not state.server_streaming:
-            if not state.context.timers._is_home():  # noqa: SLF001
+            if not state.context.timers.is_home():
                 raise LocalProtocolError("broadcast() must be called in the thread of the server's event loop")
             if not state.finished:
                 data = encoded[key] = state.encode(message)

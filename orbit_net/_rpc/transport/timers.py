@@ -20,7 +20,6 @@ import anyio
 
 from orbit_net._base.aio.backend import current_backend, is_loop_shutdown, running_loop, wake_time
 from orbit_net._base.aio.lifecycle import opened_elsewhere
-from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,7 +40,6 @@ Timer: TypeAlias = "list[Any]"
 """A heap entry: deadline, sequence number, and target or None. A list, because lists are compared in C."""
 
 
-@set_module("orbit_net.net")
 class Timers:
     """A heap of deadlines in event loop time, and the task that expires them.
 
@@ -94,11 +92,11 @@ class Timers:
                 self._schedule(when)
         return timer
 
-    def _is_home(self) -> bool:
+    def is_home(self) -> bool:
         """Return whether the caller is on the event loop that runs these timers, or none runs them yet."""
         return self._backend is None or self._backend.is_here()
 
-    def _hand_over(self, function: Callable[[], object]) -> bool:
+    def hand_over(self, function: Callable[[], object]) -> bool:
         """If the caller is outside the running event loop of these timers, schedule ``function()`` and return True."""
         return self._backend is not None and self._backend.hand_over(function)
 

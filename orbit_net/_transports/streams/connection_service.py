@@ -65,10 +65,10 @@ from orbit_net.server import current_call
 
 if TYPE_CHECKING:
     from orbit_net._base.observe.topics import Audience
+    from orbit_net._rpc.transport.timers import Timers
     from orbit_net._transports.streams.inbound_request import Received
     from orbit_net._transports.streams.session import Receive
     from orbit_net._transports.streams.wire_message import WireMessage
-    from orbit_net.net import Timers
     from orbit_net.proto.orbit.shared import MessageProto, ReachQueryProto, ReachReportProto
     from orbit_net.server import ServerStream
 

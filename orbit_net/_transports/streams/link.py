@@ -21,6 +21,7 @@ from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.http2.keepalive import PacedKeepalive
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.common.auth.cluster_security import presented
 from orbit_net._transports.streams.handshake import DRAINED, STAYS, Handshake, UnidentifiedPeers
 from orbit_net._transports.streams.pending_invocation import (
@@ -44,7 +45,6 @@ from orbit_net.errors import (
     RpcError,
 )
 from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
-from orbit_net.net import Timers
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.status import Status
 

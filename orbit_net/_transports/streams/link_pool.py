@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit_net._base.aio.tasks import start_shared
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.streams.chain import free
 from orbit_net._transports.streams.handshake import UnidentifiedPeers
 from orbit_net._transports.streams.link import NodeLink
 from orbit_net.errors import ConnectionLost
 from orbit_net.model import NodeStatus
-from orbit_net.net import Timers
 
 if TYPE_CHECKING:
     from random import Random

@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.call_variables import CallVariables
+    from orbit_net._rpc.transport.timers import Timer
     from orbit_net._transports.streams.call_order import Place, Route
     from orbit_net._transports.streams.chain import WaitChain
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.errors import OrbitError
     from orbit_net.model import Content, Message, NodeId
-    from orbit_net.net import Timer
     from orbit_net.proto.orbit.shared import MessageProto
 
 

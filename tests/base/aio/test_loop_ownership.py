@@ -222,7 +222,7 @@ def test_request_sender_can_be_stopped_after_its_loop_has_ended(anyio_backend):
     """The garbage collector does that when it finds an abandoned bidirectional call."""
 
     async def make():
-        return RequestSender(None, [])
+        return RequestSender(None, None, [], end=None, wait_for_room=None)
 
     sender = anyio.run(make, backend=anyio_backend)
     sender.stop()

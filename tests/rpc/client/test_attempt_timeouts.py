@@ -7,9 +7,9 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net.client import BreakerPolicy, BreakerState, ConnectionPool, HedgingPolicy, MethodConfig, TransportConfig
 from orbit_net.errors import ConfigurationError, OrbitTimeout, RpcError
-from orbit_net.net import Timers
 from orbit_net.server import Server, ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import MemoryNetwork, virtual_time

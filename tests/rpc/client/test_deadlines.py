@@ -8,9 +8,9 @@ import pytest
 from grpclib.metadata import Deadline
 from hyperframe.frame import HeadersFrame, RstStreamFrame
 
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net.client import Channel, ChannelSettings, detached
 from orbit_net.errors import RpcError
-from orbit_net.net import Timers
 from orbit_net.server import ServerSettings, current_call
 from orbit_net.status import Status
 from orbit_net.testing import virtual_time

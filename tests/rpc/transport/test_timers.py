@@ -5,7 +5,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net.net import Timers
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net.testing import virtual_time
 from support.settle import turns, until
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import anyio
 
+from orbit_net._rpc.transport.sockets.connect_errors import connect_error_for
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
@@ -87,6 +88,6 @@ class KnownHosts:
             host.failing_since = min(host.failing_since, began)
             host.retry_at = began + min((began - host.failing_since) / 2, _MAX_BACKOFF)
         if host.found is None:
-            raise ConnectError(host.error)._instead_of(host.system_error)  # noqa: SLF001 - not public
+            raise connect_error_for(host.error, host.system_error)
         _log.debug("resolving %s failed, using its last addresses: %s", name, host.error)
         return cast("Found", host.found)

@@ -63,6 +63,7 @@ from orbit_net._rpc.transport.security.x509 import (
     layout_hint,
     validity_of,
 )
+from orbit_net._rpc.transport.sockets.connect_errors import connect_error_for
 from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net.errors import ConfigurationError, ConnectError
 
@@ -526,7 +527,7 @@ class Credentials:
             await stream.handshake()
         except ConnectError as error:
             text = f"no TLS connection to {target}: {error}"
-            raise ConnectError(text)._instead_of(error._system_error) from error.__cause__  # noqa: SLF001 - not public
+            raise connect_error_for(text, error._system_error) from error.__cause__  # noqa: SLF001 - not public
         if own_check and not _is_for(stream, name):
             await anyio.aclose_forcefully(stream)
             text = f"the server's certificate is not for {name!r}: host name mismatch"

@@ -23,6 +23,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.http2.preface import describe_plain_client, describe_plain_server, is_tls
 from orbit_net._rpc.transport.fair_queue import SETUP, SMALL, current_fair_queue
 from orbit_net._rpc.transport.security.roots import is_revoked
+from orbit_net._rpc.transport.sockets.connect_errors import connect_error_for
 from orbit_net._rpc.transport.sockets.loss import CONNECTION_LIMIT, LOST, describe_loss
 from orbit_net._rpc.transport.sockets.socket import peer_of
 from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
@@ -314,7 +315,7 @@ class TlsStream(ByteStream):
                 await self._reject(_ALERT if self._server else b"")
                 if self._server:
                     raise ConnectError(describe_plain_client(data))
-                raise ConnectError(describe_plain_server(data))._instead_of(self._error_for(data))  # noqa: SLF001
+                raise connect_error_for(describe_plain_server(data), self._error_for(data))
             begun = True
             self._incoming.write(data)
             # The handshakes of one host share its turns, or each would get as much as an established connection.
