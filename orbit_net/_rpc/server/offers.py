@@ -76,14 +76,14 @@ class ResponseSenders(Senders):
         return first if self.waiting and isinstance(first := self.waiting[0], Offer) else None
 
     async def _send_offers(self, scope: anyio.CancelScope) -> None:
-        self._holder = id(current_backend().current_task())
+        self.holder = id(current_backend().current_task())
         try:
             with scope:
                 while not scope.cancel_called and (offer := self._first_offer()) is not None:
                     await offer.send()
                     self.offered -= self.waiting.popleft().size
         finally:
-            self._scope = self._holder = None
+            self._scope = self.holder = None
             if scope.cancel_called or self._first_offer() is not None:
                 self.close()
             self.advance()

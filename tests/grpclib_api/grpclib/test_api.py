@@ -21,6 +21,7 @@ pytestmark = [pytest.mark.once, pytest.mark.anyio]
 PAGE = Path(__file__).parents[3] / "docs" / "migration" / "grpclib.md"
 OURS = {
     "_buffers",
+    "_call_gate",
     "_caller_context",
     "_connecting",
     "_connection",
