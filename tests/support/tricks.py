@@ -67,8 +67,6 @@ OWN_TEXTS = {
     "_transports/raft/storage/format1.py",
     "_transports/transactions/coordinating/dispatcher.py",
     "_rpc/client/lifecycle.py",
-    "_rpc/http2/keepalive.py",
-    "_rpc/http2/limits.py",
     "_rpc/server/web/parameters.py",
     "_tools/cli/actors/state_schemas.py",
     "_tools/cli/connection.py",

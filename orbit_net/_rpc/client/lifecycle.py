@@ -128,7 +128,7 @@ from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_
 from orbit_net._rpc.client.transport import NO_SOURCE
 from orbit_net._rpc.deadline import note_inherited
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.overload.shedding import SHED
+from orbit_net._rpc.overload.shedding import reports_overload
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
@@ -620,7 +620,7 @@ class Call:
             outcome = outcome_by(stream, self.attempt_deadline)
             status, pushback, transparent = outcome.status, read_pushback(stream.trailers), False
             # A pool retries by default, and on the same server.
-            was_shed = self.pooled is not None and (outcome.message or "").startswith(SHED)
+            was_shed = self.pooled is not None and reports_overload(stream.trailers, outcome.message)
             if was_shed and not self._retries.after_shedding.take(self._timers.now()):
                 return False
         if status is Status.OK or not (transparent or self._back_off(status, pushback)):

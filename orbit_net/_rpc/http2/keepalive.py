@@ -264,9 +264,8 @@ class PingStrikes:
         if now - last < least:
             self.strikes += 1
             if self.strikes > MAX_STRIKES:
-                raise RemoteProtocolError(TOO_MANY_PINGS.decode(), ErrorCodes.ENHANCE_YOUR_CALM)
+                raise TooManyPings(TOO_MANY_PINGS.decode(), ErrorCodes.ENHANCE_YOUR_CALM)
 
 
-def is_too_many_pings(error: object) -> bool:
-    """Return whether ``error`` is the one with which :class:`PingStrikes` ends a connection."""
-    return isinstance(error, RemoteProtocolError) and str(error) == TOO_MANY_PINGS.decode()
+class TooManyPings(RemoteProtocolError):
+    """The error with which :class:`PingStrikes` ends a connection."""

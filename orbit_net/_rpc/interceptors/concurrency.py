@@ -109,7 +109,7 @@ class ConcurrencyLimit:
             limit = methods[call.method] = methods.get(call.method) or AdaptiveLimit()
             concurrency = limit.enter(call, connection, began)
             if not concurrency:
-                raise self._rejection(call, f"{SHED} (ConcurrencyLimit)")
+                raise self._rejection(call, f"{SHED} (ConcurrencyLimit)", is_overload=True)
             self.active += 1
         try:
             await proceed(call)
@@ -121,10 +121,10 @@ class ConcurrencyLimit:
                 if not call.cancelled or has_timed_out(now - began, timeout):
                     limit.observe(now, now - began, concurrency, timeout, is_cancelled=call.cancelled)
 
-    def _rejection(self, call: ServerStream[Any, Any], message: str) -> GRPCError:
+    def _rejection(self, call: ServerStream[Any, Any], message: str, *, is_overload: bool) -> GRPCError:
         self.shed += 1
         current_pacer().report_shed(call.method, "its ConcurrencyLimit is reached")
-        return call._call_state.shed_error(message, self._status)
+        return call._call_state.shed_error(message, self._status, is_overload=is_overload)
 
     async def _enter(self, call: ServerStream[Any, Any]) -> None:
         with _counting:
@@ -133,9 +133,8 @@ class ConcurrencyLimit:
                 return
             # Shed early: an unbounded queue would make every call late under overload.
             if len(self._queue) >= self.queue:
-                raise self._rejection(
-                    call, f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
-                )
+                message = f"the server is busy: {self.limit} calls are being handled (ConcurrencyLimit)"
+                raise self._rejection(call, message, is_overload=False)
             turn = anyio.Event()
             waiter = current_backend(), turn
             self._queue.append(waiter)

@@ -40,11 +40,15 @@ from typing import TYPE_CHECKING, Final
 
 from grpclib.const import Status
 
+from orbit_net._rpc.http2.metadata import OVERLOADED
+
 if TYPE_CHECKING:
     from collections.abc import Set as AbstractSet
 
+    from orbit_net._rpc.http2.header_block import HeaderBlock
+
 SHED: Final = "the server is overloaded: the call was not executed, and is safe to retry"
-"""The status message. Pools of every release recognise it, and then limit their retries."""
+"""The status message. The pools of 0.12.0 recognise it, and its servers send no other sign of overload."""
 
 SHED_STATUSES: Final = (Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE)
 
@@ -83,6 +87,13 @@ def is_essential(path: str) -> bool:
     """Return whether a gRPC method keeps the system alive or shows its state, so that it is never queued or shed."""
     service = path[1:].partition("/")[0]
     return service in ESSENTIAL_SERVICES
+
+
+def reports_overload(trailers: HeaderBlock | None, message: str | None) -> bool:
+    """Return whether a call that has ended with these trailers and this status message was shed."""
+    if trailers is not None and trailers.get(OVERLOADED) is not None:
+        return True
+    return message is not None and message.startswith(SHED)  # a server of 0.12.0
 
 
 @lru_cache(maxsize=64)

@@ -196,12 +196,15 @@ async def test_open_streams_cost_no_health_check_and_no_call_under_an_adaptive_l
 @pytest.mark.slow
 @virtual
 @pytest.mark.parametrize("status", SHED_STATUSES)
-async def test_pool_retries_few_of_the_calls_that_were_shed(status):
+@pytest.mark.parametrize("sign", ["trailer", "text of 0.12.0"])
+async def test_pool_retries_few_of_the_calls_that_were_shed(status, sign):
     attempts = []
 
     class Shedding(Echo):
         async def unary(self, request):
             attempts.append(request)
+            if sign == "trailer":
+                raise current_call()._call_state.shed_error("other words", status)
             current_call().abort(status, SHED)
 
     async with Server([Shedding()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
@@ -210,6 +213,23 @@ async def test_pool_retries_few_of_the_calls_that_were_shed(status):
             stub = EchoStub(await pool.get_connection("server:1"))
             assert await burst(partial(stub.unary, b""), 50) == {status: 50}
     assert 50 < len(attempts) < 65
+
+
+@pytest.mark.parametrize("cause", ["overload", "fixed limit"])
+async def test_only_overload_sends_its_trailer_and_that_is_no_metadata(cause):
+    class Shedding(Echo):
+        async def unary(self, request):
+            raise current_call()._call_state.shed_error()
+
+    limits = [ConcurrencyLimit(1)] if cause == "fixed limit" else []
+    async with in_memory(Shedding(), server_interceptors=limits) as (_, channel, stub), stub.chat() as holder:
+        await holder.recv_initial_metadata()
+        async with channel.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes) as call:
+            await call.send_message(b"")
+            assert await status_of(call.recv_message) is Status.RESOURCE_EXHAUSTED
+            trailers = call._call.stream.trailers
+        assert (trailers.get(b"orbit-overloaded") is not None) == (cause == "overload")
+        assert "orbit-overloaded" not in call.trailing_metadata
 
 
 @virtual
