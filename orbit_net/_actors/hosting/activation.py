@@ -29,9 +29,9 @@ from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._transports.common.directory.incarnation import key_of_claim
 from orbit_net._transports.streams.chain import calling, comes_back, free
 from orbit_net._transports.streams.failure import failure_of, refusal
+from orbit_net._transports.streams.fault import LOST_BY_BLOCKING
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.invocation_report import InvocationReport
-from orbit_net._transports.streams.reply_to import BLOCKED, LOST
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
@@ -56,7 +56,6 @@ Result = TypeVar("Result")
 _log = logging.getLogger("orbit_net.messaging")
 
 _LEASE: Final = "the node lost its lease before the method started"
-_BLOCKED: Final = InvocationFailure(BLOCKED, LOST)
 
 
 class Phase(Enum):
@@ -540,7 +539,7 @@ class Activation:
             record(turn, work, ticket)
             if work.blocked and self._has_cost_lease(work, method):
                 runner.back_off(work.blocked)
-                result = _BLOCKED if result is INTERRUPTED else result
+                result = LOST_BY_BLOCKING if result is INTERRUPTED else result
             if result is not None:
                 turn.reply_to.answer(result)
             outcome = "value" if isinstance(result, InvocationValue) else "failure"
@@ -698,7 +697,7 @@ class Activation:
             if work is not None:
                 record(turn, work, ticket)
                 if self._has_cost_lease(work, method):
-                    result = _BLOCKED
+                    result = LOST_BY_BLOCKING
             if result is not None:
                 turn.reply_to.answer(result)
             if report is not None:

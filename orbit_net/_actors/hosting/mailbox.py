@@ -10,6 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._rpc.overload.limits import Outcome, WaitLimit, has_timed_out, kind_of
+from orbit_net._transports.streams.fault import Fault, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.pending_invocation import AwaitedInvocation
 from orbit_net._transports.streams.reply_to import SHED
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 
 _LATE: Final = Failure("the caller's deadline expired before the method started")
-OVERLOADED: Final = Failure(SHED, full=True)
+OVERLOADED: Final = rejection(Fault.SHED, SHED)
 
 
 class Turn(NamedTuple):

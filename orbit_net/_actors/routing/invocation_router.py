@@ -21,6 +21,7 @@ from orbit_net._transports.common.model.message import MAX_DECLINED, MAX_HOPS
 from orbit_net._transports.streams.call_order import Forwarding, TrailKey, Trails
 from orbit_net._transports.streams.chain import chain_of, free
 from orbit_net._transports.streams.connection_service import answer_about
+from orbit_net._transports.streams.fault import Fault, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.pending_invocation import AwaitedInvocation
 from orbit_net.errors import LeaseExpired, OrbitError
@@ -271,16 +272,17 @@ class InvocationRouter:
             return False
         reason = self.lookup_rejection(reply_to.until, attempts)
         if reason is not None:
-            self._reject(invocation, reply_to, attempts, reason)
+            self._reject(invocation, reply_to, attempts, rejection(Fault.NOT_JOINED, reason, self._node_id))
         return reason is not None
 
     def reject_unresolved(self, reason: str) -> None:
         """Reject the invocations that wait for a lookup, if their senders can retry on another node."""
+        failure = rejection(Fault.NOT_JOINED, reason, self._node_id)
         for search in list(self.unresolved.values()):
             rejected = [one for one in search.waiting if _retries(one[1])]
             search.waiting = [one for one in search.waiting if not _retries(one[1])]
             for invocation, reply_to, attempts in rejected:
-                self._reject(invocation, reply_to, attempts, reason)
+                self._reject(invocation, reply_to, attempts, failure)
 
     def discard_trails(self, node: NodeId) -> None:
         """Let later invocations overtake those that were forwarded to a failed node."""
@@ -301,9 +303,8 @@ class InvocationRouter:
         self._give(trail.next_hop, None, invocation, reply_to, attempts, trail.declined, trail.reason)
         return True
 
-    def _reject(self, invocation: Invocation, reply_to: ReplyTo, attempts: int, reason: str) -> None:
+    def _reject(self, invocation: Invocation, reply_to: ReplyTo, attempts: int, failure: Failure) -> None:
         """Reject an invocation that cannot be routed, and those that its sender has already sent behind it."""
-        failure = Failure(reason)
         trail = self._trails.of(self._key_of(invocation, reply_to, attempts))
         self._trails.interrupt(trail, failure)
         reply_to.answer(failure)
@@ -323,7 +324,7 @@ class InvocationRouter:
             self._actors.submit(invocation, reply_to, claim)
         elif attempts >= MAX_DELIVERIES:
             why = f"{invocation.reference} was not found after {attempts} deliveries"
-            self._reject(invocation, reply_to, attempts, why)
+            self._reject(invocation, reply_to, attempts, Failure(why))
         else:
             reference, extra = invocation.reference, {"node": str(self._node_id), "peer": str(owner)}
             _log.debug(
@@ -369,14 +370,14 @@ class InvocationRouter:
             waiting = self.unresolved.pop(reference).waiting
             if owner is None:
                 for invocation, reply_to, attempts in waiting:
-                    self._reject(invocation, reply_to, attempts, reason or "the node has stopped")
+                    self._reject(invocation, reply_to, attempts, Failure(reason or "the node has stopped"))
                 waiting = []
         # Capacity that appeared during the lookup does not count, because no claim was acquired.
         if owner == self._node_id and not (takes and self._accepts(reference)):
             owner, reason = None, self._rejection_reason(reference)
         for invocation, reply_to, attempts in waiting:
             if owner is None:
-                self._reject(invocation, reply_to, attempts, reason)
+                self._reject(invocation, reply_to, attempts, Failure(reason))
             elif takes and owner != self._node_id and self._lookup.cached_owner(reference) == self._node_id:
                 # A peer still hosts an actor of this node. Marked as rerouted, the invocation would make that peer
                 # believe that this node has declined the actor.

@@ -133,9 +133,8 @@ ways:
 
 - A node learns that a peer has stopped without draining, for example when it sees that the peer's lease has ended. The
   node marks its invocations to that peer as overdue. It also stops forwarding other callers' invocations to that peer.
-- A forwarding node reports the failure. It does so by rejecting the invocations that it has not forwarded yet, with a
-  text that ends in ``UNDRAINED``. On receiving this text, the caller marks its other invocations of the actor as
-  overdue.
+- A forwarding node reports the failure. It does so by rejecting the invocations that it has not forwarded yet, with
+  the code ``HOP_FAILED``. On receiving this code, the caller marks its other invocations of the actor as overdue.
 - A client notices that its *gateway*, the node through which it sends, has gone silent. The first sign is a timed-out
   invocation or a failed periodic check. If the gateway then returns no result for 0.2 s, while another gateway does
   respond, the client marks its invocations there as overdue.

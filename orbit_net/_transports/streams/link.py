@@ -23,6 +23,7 @@ from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.http2.keepalive import PacedKeepalive
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.common.auth.cluster_security import presented
+from orbit_net._transports.streams.fault import Fault, HopFailed, rejection
 from orbit_net._transports.streams.handshake import DRAINED, STAYS, Handshake, UnidentifiedPeers
 from orbit_net._transports.streams.pending_invocation import (
     AwaitedInvocation,
@@ -41,7 +42,6 @@ from orbit_net.errors import (
     EncodeError,
     OrbitError,
     OrbitTimeout,
-    Overloaded,
     RpcError,
 )
 from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
@@ -631,7 +631,8 @@ class Link(Openable):
         # Waiting would block the session's reader, and so all of that node's requests. The sender retries instead.
         greedy = self._is_greedy(pending.client)
         if greedy or self._admission.waiting or not self._in_flight.has_room(pending.size):
-            pending.undelivered(Overloaded(f"{LINK_FULL}{self._name} is full ({len(self._in_flight)} requests)"))
+            description = f"{LINK_FULL}{self._name} is full ({len(self._in_flight)} requests)"
+            pending.answer(rejection(Fault.LINK_FULL, description))
             return
         pending.timer = self._timers.add(pending.until, pending)
         self._submit(pending)
@@ -732,7 +733,7 @@ class NodeLink(Link):
 
     def retire_failed(self) -> None:
         """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""
-        self._retire(ConnectionLost(f"{self._name}{UNDRAINED}"))
+        self._retire(HopFailed(f"{self._name}{UNDRAINED}"))
 
     def _fail_unsent(self, reason: OrbitError) -> None:
         super()._fail_unsent(reason)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._transports.common.model.key import MAX_KEY
 from orbit_net._transports.streams.arguments import in_order, unwrapped
 from orbit_net._transports.streams.failure import refusal
-from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault, classify
+from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault, HopFailed, classify, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.reply_to import LOST, PLATFORM, TIMED_OUT
 from orbit_net._transports.streams.wire_message import WireMessage, opened
@@ -263,10 +263,12 @@ class RelayedInvocation(PendingInvocation):
 
     def undelivered(self, reason: OrbitError) -> None:
         """Report that the request did not reach an actor."""
-        # A request that cannot be encoded would fail again.
-        final = isinstance(reason, ConfigurationError)
-        failure = Failure(str(reason), full=isinstance(reason, Overloaded))
-        self._end(InvocationFailure(str(reason), PLATFORM) if final else failure)
+        if isinstance(reason, ConfigurationError):  # a request that cannot be encoded would fail again
+            self._end(InvocationFailure(str(reason), PLATFORM))
+        elif isinstance(reason, HopFailed):
+            self._end(rejection(Fault.HOP_FAILED, str(reason)))
+        else:
+            self._end(Failure(str(reason), full=isinstance(reason, Overloaded)))
 
     def lost(self, reason: OrbitError) -> None:
         """Report that the method may have run."""

@@ -39,7 +39,7 @@ CONFLICT: Final = "orbit_net: transaction conflict"
 ABORTED: Final = "orbit_net: transaction aborted"
 """The platform of a transaction that was aborted because one of its calls failed."""
 
-# The following texts are part of the wire protocol: see fault.py.
+# Nodes of 0.12.0 send and recognise the following texts instead of codes: see fault.py.
 
 SHED: Final = "the actor or its node is overloaded: the invocation was not executed, and is safe to retry"
 """The description of a ``Failure`` for an invocation that could not finish before its deadline."""
