@@ -128,7 +128,7 @@ from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_
 from orbit_net._rpc.client.transport import NO_SOURCE
 from orbit_net._rpc.deadline import note_inherited
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.overload.shedding import SHED
+from orbit_net._rpc.overload.shedding import reports_overload
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
@@ -247,6 +247,12 @@ class Call:
     """Set while the call is closed when the application drops it."""
     like_grpclib = False
     """Whether an exit waits for the status however much of the response is unread."""
+    adapter: object = None
+    """A grpclib channel, which closes when it is dropped: kept alive until the call is closed."""
+    listeners: object = None
+    """That channel's listeners, to which the hooks refer only weakly."""
+    captured: tuple[Any, bytes] | None = None
+    """The message of the next send, and its encoding at an earlier time."""
     _bidi_rule = _WAIT  # until a reply is read after the end of the request
     _reader_rule = _AFTER_RECEIVE  # from then on
     _stream_shortage: str | None = None  # why the previous attempt timed out without a stream
@@ -614,7 +620,7 @@ class Call:
             outcome = outcome_by(stream, self.attempt_deadline)
             status, pushback, transparent = outcome.status, read_pushback(stream.trailers), False
             # A pool retries by default, and on the same server.
-            was_shed = self.pooled is not None and (outcome.message or "").startswith(SHED)
+            was_shed = self.pooled is not None and reports_overload(stream.trailers, outcome.message)
             if was_shed and not self._retries.after_shedding.take(self._timers.now()):
                 return False
         if status is Status.OK or not (transparent or self._back_off(status, pushback)):
@@ -872,7 +878,7 @@ class _SlowExit:
         self._timer: Timer | None = None
 
     def __enter__(self) -> None:
-        if self._timers._is_home():  # noqa: SLF001 - the timers are not thread-safe
+        if self._timers.is_home():  # the timers are not thread-safe
             self._due = self._timers.now() + _SLOW_EXIT
             self._timer = self._timers.add(self._due, self)
 

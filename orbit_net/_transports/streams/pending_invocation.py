@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._transports.common.model.key import MAX_KEY
 from orbit_net._transports.streams.arguments import in_order, unwrapped
 from orbit_net._transports.streams.failure import refusal
-from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault, classify
+from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault, HopFailed, classify, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.reply_to import LOST, PLATFORM, TIMED_OUT
 from orbit_net._transports.streams.wire_message import WireMessage, opened
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.backend import Wakeup
     from orbit_net._rpc.call_variables import CallVariables
+    from orbit_net._rpc.transport.timers import Timer
     from orbit_net._transports.streams.call_order import Place, Route
     from orbit_net._transports.streams.chain import WaitChain
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.errors import OrbitError
     from orbit_net.model import Content, Message, NodeId
-    from orbit_net.net import Timer
     from orbit_net.proto.orbit.shared import MessageProto
 
 
@@ -263,10 +263,12 @@ class RelayedInvocation(PendingInvocation):
 
     def undelivered(self, reason: OrbitError) -> None:
         """Report that the request did not reach an actor."""
-        # A request that cannot be encoded would fail again.
-        final = isinstance(reason, ConfigurationError)
-        failure = Failure(str(reason), full=isinstance(reason, Overloaded))
-        self._end(InvocationFailure(str(reason), PLATFORM) if final else failure)
+        if isinstance(reason, ConfigurationError):  # a request that cannot be encoded would fail again
+            self._end(InvocationFailure(str(reason), PLATFORM))
+        elif isinstance(reason, HopFailed):
+            self._end(rejection(Fault.HOP_FAILED, str(reason)))
+        else:
+            self._end(Failure(str(reason), full=isinstance(reason, Overloaded)))
 
     def lost(self, reason: OrbitError) -> None:
         """Report that the method may have run."""
