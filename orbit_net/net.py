@@ -23,7 +23,6 @@ from orbit_net._rpc.transport.sockets.socket import (
 )
 from orbit_net._rpc.transport.sockets.socket_stream import SocketStream
 from orbit_net._rpc.transport.stream import Failure, Stream
-from orbit_net._rpc.transport.timers import Timer, Timers
 
 if TYPE_CHECKING:
     from orbit_net._rpc.transport.security.credentials import Credentials
@@ -48,8 +47,6 @@ __all__ = [
     "SocketStream",
     "Stream",
     "TcpAddress",
-    "Timer",
-    "Timers",
     "TlsConfig",
     "TlsMaterial",
     "TlsStream",

@@ -17,6 +17,7 @@ from orbit_net._transports.common.model.message import (
     MAX_DECLINED,
     MAX_HOPS,
     ClassifiedFailure,
+    CodedFailure,
     DurableInvocation,
     Failure,
     InfoRequest,
@@ -163,12 +164,18 @@ class MessageContentConverter:
             case InvocationValue(value):
                 return MessageContentProto(invocation_response=InvocationResponseProto(value=value))
             case InvocationFailure(description, platform):
-                classes = content.classes if isinstance(content, ClassifiedFailure) else ""
-                error = InvocationResponseErrorProto(description=description, platform=platform, classes=classes)
+                error = InvocationResponseErrorProto(description=description, platform=platform)
+                if isinstance(content, ClassifiedFailure):
+                    error.classes = content.classes
+                    error.reason = content.reason
                 return MessageContentProto(invocation_response_error=error)
             case Failure(description, full):
                 status = Status.RESOURCE_EXHAUSTED.value if full else 0
-                return MessageContentProto(error=ErrorProto(description=description, status=status))
+                rejection = ErrorProto(description=description, status=status)
+                if isinstance(content, CodedFailure):
+                    rejection.reason = content.reason
+                    rejection.node = content.node
+                return MessageContentProto(error=rejection)
             case InfoRequest():
                 return MessageContentProto(info_request=ConnectionInfoRequestProto())
             case InfoResponse(node_id):
@@ -186,11 +193,15 @@ class MessageContentConverter:
             return InvocationValue(message.invocation_response.value)
         failed = message.invocation_response_error
         if failed is not None:
-            if failed.classes:
-                return ClassifiedFailure(failed.description, failed.platform, failed.classes)
+            if failed.classes or failed.reason:
+                return ClassifiedFailure(failed.description, failed.platform, failed.classes, failed.reason)
             return InvocationFailure(failed.description, failed.platform)
-        if message.error is not None:
-            return Failure(message.error.description, message.error.status == Status.RESOURCE_EXHAUSTED.value)
+        rejection = message.error
+        if rejection is not None:
+            is_full = rejection.status == Status.RESOURCE_EXHAUSTED.value
+            if rejection.reason:
+                return CodedFailure(rejection.description, is_full, rejection.reason, rejection.node)
+            return Failure(rejection.description, is_full)
         if message.info_request is not None:
             return InfoRequest()
         if message.info_response is not None:

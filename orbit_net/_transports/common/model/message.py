@@ -168,9 +168,13 @@ class InvocationFailure:
 
 @dataclass(frozen=True, slots=True)
 class ClassifiedFailure(InvocationFailure):
-    """The error response for a subclass of ``InvocationFailed``. ``classes`` names it and its bases, nearest first."""
+    """An error response with a code for its ``reason``, or for a subclass of ``InvocationFailed``.
+
+    ``classes`` names that subclass and its bases, nearest first.
+    """
 
     classes: str = ""
+    reason: str = ""
 
 
 InvocationResult: TypeAlias = InvocationValue | InvocationFailure
@@ -184,6 +188,14 @@ class Failure:
 
     description: str
     full: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CodedFailure(Failure):
+    """A failure with a code for its ``reason``. ``node`` names the node that it is about, if the reason needs that."""
+
+    reason: str = ""
+    node: str = ""
 
 
 @set_module("orbit_net.model")

@@ -14,6 +14,7 @@ from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
+from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.raft.applying.applier import Applier, MachineFailed
 from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._transports.raft.core.log import commit_matching
@@ -36,7 +37,6 @@ from orbit_net.errors import (
     StateMachineFailed,
     StorageError,
 )
-from orbit_net.net import Timers
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

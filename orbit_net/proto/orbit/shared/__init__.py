@@ -190,6 +190,12 @@ class ErrorProto(_pb.Message, name="orbit.shared.ErrorProto", pool=default_messa
     status: "int" = _pb.declare(100, "int32")
     """The equivalent gRPC status code, such as 8 (RESOURCE_EXHAUSTED) if a limit was reached; 0 if there is none."""
 
+    reason: "str" = _pb.declare(101, "string")
+    """A code for the cause, or empty: SHED, LINK_FULL, NOT_JOINED or HOP_FAILED. A receiver ignores one that it does not know."""
+
+    node: "str" = _pb.declare(102, "string")
+    """With NOT_JOINED, the node that is not in the actor directory. A forwarding node may repeat that node's error."""
+
 
 @_pb.dataclass
 class HealthCheckRequest(_pb.Message, name="orbit.shared.HealthCheckRequest", pool=default_message_pool):
@@ -262,6 +268,9 @@ class InvocationResponseErrorProto(
     """The application's exception class and its base classes, as "module:name" separated by spaces. A receiver only compares
     them with the classes that it already has.
     """
+
+    reason: "str" = _pb.declare(101, "string")
+    """A code for the cause, or empty. BLOCKED: the method blocked the event loop until its node lost its lease."""
 
 
 @_pb.dataclass
@@ -630,11 +639,12 @@ _pb.register_files(
         b"ned\x12K\x0a\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.ContextEntryR\x07context\x12"
         b"\x18\x0a\x07durable\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09"
         b"R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17InvocationResponseProto\x12"
-        b"\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bdescription"
-        b"\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a\x07cla"
-        b"sses\x18d \x01(\x09R\x07classes\"F\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescripti"
-        b"on\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION"
-        b"\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
+        b"\x14\x0a\x05value\x18\x01 \x01(\x09R\x05value\"\x8e\x01\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bdesc"
+        b"ription\x18\x01 \x01(\x09R\x0bdescription\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a"
+        b"\x07classes\x18d \x01(\x09R\x07classes\x12\x16\x0a\x06reason\x18e \x01(\x09R\x06reason\"r\x0a\x0aErrorProto"
+        b"\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status"
+        b"\x12\x16\x0a\x06reason\x18e \x01(\x09R\x06reason\x12\x12\x0a\x04node\x18f \x01(\x09R\x04node*5\x0a\x15Invoca"
+        b"tionReasonProto\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
         'orbit/shared/node.proto':
         b"\x0a\x17orbit/shared/node.proto\x12\x0corbit.shared\x1a\x1fgoogle/protobuf/timestamp.proto\"=\x0a\x0bNodeIdP"
         b"roto\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x1c\x0a\x09namespace\x18\x02 \x01(\x09R\x09namespace\""

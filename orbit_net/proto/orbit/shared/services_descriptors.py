@@ -79,11 +79,12 @@ FILES: tuple[bytes, ...] = (
     b"\x07context\x18f \x03(\x0b21.orbit.shared.InvocationRequestProto.ContextEntryR\x07context\x12\x18\x0a\x07durable"
     b"\x18g \x01(\x09R\x07durable\x1a:\x0a\x0cContextEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a"
     b"\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"/\x0a\x17InvocationResponseProto\x12\x14\x0a\x05value\x18\x01 "
-    b"\x01(\x09R\x05value\"v\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescrip"
-    b"tion\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a\x07classes\x18d \x01(\x09R\x07classes\"F"
-    b"\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01("
-    b"\x05R\x06status*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION\x10\x00\x12\x0c\x0a\x08REROUTED\x10\x01"
-    b"b\x06proto3",
+    b"\x01(\x09R\x05value\"\x8e\x01\x0a\x1cInvocationResponseErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01(\x09R\x0b"
+    b"description\x12\x1a\x0a\x08platform\x18\x02 \x01(\x09R\x08platform\x12\x18\x0a\x07classes\x18d \x01(\x09R\x07cla"
+    b"sses\x12\x16\x0a\x06reason\x18e \x01(\x09R\x06reason\"r\x0a\x0aErrorProto\x12 \x0a\x0bdescription\x18\x01 \x01("
+    b"\x09R\x0bdescription\x12\x16\x0a\x06status\x18d \x01(\x05R\x06status\x12\x16\x0a\x06reason\x18e \x01(\x09R\x06re"
+    b"ason\x12\x12\x0a\x04node\x18f \x01(\x09R\x04node*5\x0a\x15InvocationReasonProto\x12\x0e\x0a\x0aINVOCATION\x10"
+    b"\x00\x12\x0c\x0a\x08REROUTED\x10\x01b\x06proto3",
     # orbit/shared/connection.proto
     b"\x0a\x1dorbit/shared/connection.proto\x12\x0corbit.shared\x1a\x1borbit/shared/messages.proto2\xc7\x01\x0a\x11Con"
     b"nectionService\x12H\x0a\x0aOpenStream\x12\x1a.orbit.shared.MessageProto\x1a\x1a.orbit.shared.MessageProto(\x010"
@@ -206,9 +207,12 @@ COMMENTS: dict[str, str] = {
     'orbit.shared.InvocationResponseErrorProto.description': 'A human-readable description of the error.',
     'orbit.shared.InvocationResponseErrorProto.platform': 'Platform-specific details, such as a traceback; may be empty.',
     'orbit.shared.InvocationResponseErrorProto.classes': 'The application\'s exception class and its base classes, as "module:name" separated by spaces. A receiver only compares\nthem with the classes that it already has.',
+    'orbit.shared.InvocationResponseErrorProto.reason': 'A code for the cause, or empty. BLOCKED: the method blocked the event loop until its node lost its lease.',
     'orbit.shared.ErrorProto': 'Why a message could not be handled.',
     'orbit.shared.ErrorProto.description': 'A human-readable description of the error.',
     'orbit.shared.ErrorProto.status': 'The equivalent gRPC status code, such as 8 (RESOURCE_EXHAUSTED) if a limit was reached; 0 if there is none.',
+    'orbit.shared.ErrorProto.reason': 'A code for the cause, or empty: SHED, LINK_FULL, NOT_JOINED or HOP_FAILED. A receiver ignores one that it does not know.',
+    'orbit.shared.ErrorProto.node': "With NOT_JOINED, the node that is not in the actor directory. A forwarding node may repeat that node's error.",
     'orbit.shared.InvocationReasonProto': 'The origin of an invocation request.',
     'orbit.shared.ConnectionService': 'Carries actor messages between nodes.',
     'orbit.shared.ConnectionService.OpenStream': 'Opens the actor stream. Either side may send at any time. Responses arrive in any order, each with the message ID\nof its request.',
