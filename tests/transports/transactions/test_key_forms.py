@@ -67,9 +67,7 @@ async def test_only_one_of_two_concurrent_first_uses_commits():
 
     async def pay(node, reference):
         try:
-            async for attempt in node.coordinator.attempts():
-                async with attempt as transaction:
-                    await transaction.add_operation(reference, "add", -100)
+            await node.coordinator.transact([(reference, "add", -100)])
         except TransactionAborted:
             return
         paid.append(reference)
@@ -95,15 +93,23 @@ async def test_program_with_one_form_needs_few_requests_and_only_for_first_uses(
 
 
 @pytest.mark.parametrize("outage", ["stopped", "hung"])
-async def test_first_use_does_not_need_the_node_of_another_form(outage):
-    reference, _ = with_two_homes()
+async def test_only_a_first_use_needs_the_node_of_another_form(outage):
+    stored, new = islice(accounts_of_b_with_another_form_on_c(), 2)
     async with cluster() as world:
+        await run_transaction(world.nodes["app"], {stored: -1})
         await world.stop("c")
         if outage == "hung":
             world.network.serve("c:1", lambda stream: anyio.sleep_forever())
             world.network.down.clear()
-        await run_transaction(world.nodes["app"], {reference: -1}, timeout=0.5)
-        assert world.nodes["b"].state(reference) == 99
+        await run_transaction(world.nodes["app"], {stored: -1}, timeout=0.5)
+        await refused_for_c(world.nodes["app"], new, timeout=0.5)
+        assert [world.nodes["b"].state(each) for each in (stored, new)] == [98, 100]
+
+
+async def refused_for_c(node, reference, **options):
+    with pytest.raises(TransactionAborted, match="default:c does not respond") as caught:
+        await run_transaction(node, {reference: -1}, **options)
+    assert caught.value.retryable
 
 
 async def test_hung_node_of_another_form_does_not_use_up_the_timeout_of_the_request():
@@ -112,7 +118,8 @@ async def test_hung_node_of_another_form_does_not_use_up_the_timeout_of_the_requ
         await world.stop("c")
         world.network.serve("c:1", lambda stream: anyio.sleep_forever())
         world.network.down.clear()
-        assert is_yes(await world.nodes["app"].sender.send_message(reference, prepare_of({reference: -1}), timeout=0.9))
+        reply = await world.nodes["app"].sender.send_message(reference, prepare_of({reference: -1}), timeout=0.9)
+        assert reply.vote.retryable
 
 
 def accounts_of_b_with_another_form_on_c():
@@ -124,7 +131,7 @@ async def test_checks_against_a_stopped_node_leave_no_open_breaker_and_no_backof
     async with cluster() as world:
         await world.stop("c")
         for reference in islice(accounts_of_b_with_another_form_on_c(), 20):
-            await run_transaction(world.nodes["b"], {reference: -1})
+            await refused_for_c(world.nodes["b"], reference)
         await world.start("c", resolver=DIRECTORY, actor_type="Account")
         on_c = next(one for number in count() if home(one := account(orbit.StringKey(f"k{number}"))) == "c")
         await run_transaction(world.nodes["b"], {on_c: -1}, timeout=0.05)
@@ -138,7 +145,7 @@ async def test_hung_node_delays_only_the_first_of_a_series_of_first_uses():
         world.network.down.clear()
         with anyio.fail_after(2.5):
             for reference in islice(accounts_of_b_with_another_form_on_c(), 10):
-                await run_transaction(world.nodes["b"], {reference: -1})
+                await refused_for_c(world.nodes["b"], reference)
 
 
 async def test_placement_function_may_support_only_one_form(caplog):

@@ -8,8 +8,9 @@ So before a node votes for such a participant while it has no state of it, it as
 votes no if one of them has the participant. A node marks the participant as in use before it asks. Of two concurrent
 first uses, at least one therefore sees the other.
 
-The question is a status query for the nil UUID. A node that does not answer counts as not having the participant, so
-that its outage fails no transactions of other nodes. For the same reason the query bypasses the sender's pool.
+The question is a status query for the nil UUID. A node that does not answer may have the participant, so the vote is
+then a retryable no. A participant that has a state needs no other node. The query bypasses the sender's pool, so that
+its failure opens no circuit breaker.
 
 The check about doubles the CPU time of a participant's first transaction, and delays it by up to 1 s if a node is
 silent. A key such as ``"order-42"`` has one form, and needs no check. The check is off with a program's own sender, or
@@ -21,6 +22,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from itertools import repeat
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -31,11 +33,13 @@ from orbit_net._rpc.deadline import binding_deadline, detached
 from orbit_net._transports.common.model.key import forms_of
 from orbit_net._transports.transactions.core.messages import QueryStatus, StateKind, StatusResponse, TransactionVote
 from orbit_net._transports.transactions.core.refusals import no_vote
+from orbit_net._transports.transactions.sending.causes import cause_of
 from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
 from orbit_net._transports.transactions.transaction_id import NIL_UUID, TransactionId
-from orbit_net._transports.transactions.transport import MOST_TARGETS
-from orbit_net.errors import RpcError
+from orbit_net._transports.transactions.transport import MOST_TARGETS, Delivery
+from orbit_net.errors import RpcError, TransactionRefused
 from orbit_net.model import AddressableReference, NodeId
+from orbit_net.proto.orbit.transactions import TransactionMessageResponseCause as Cause
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -52,7 +56,7 @@ _TIMEOUT: Final = 1.0
 
 @dataclass(slots=True)
 class _Batch:
-    """The participants about which one request asks a node, and their states there."""
+    """The participants about which one request asks a node, and their states there: None without an answer."""
 
     states: dict[AddressableReference, StateKind | None] = field(default_factory=dict)
     done: anyio.Event = field(default_factory=anyio.Event)
@@ -107,7 +111,7 @@ class KeyForms:
     async def objection(
         self, actor: AddressableReference, homes: dict[NodeId, Key], vote_timeout: float
     ) -> TransactionVote | None:
-        """Return a no vote if one of ``homes`` has the actor, or None."""
+        """Return a no vote if one of ``homes`` has the actor or does not answer, or None."""
         batches = {node: self._enqueue(node, actor) for node in homes}
         if (deadline := binding_deadline()) is not None:
             vote_timeout = min(vote_timeout, max(0.0, deadline - anyio.current_time()))
@@ -123,6 +127,13 @@ class KeyForms:
                     f"another type of key, which leads to {self._node_id}. Use one type of key for each participant"
                 )
                 return no_vote(reason, retryable=state is StateKind.PREPARED)
+        for node, batch in batches.items():
+            if batch.states[actor] is None:
+                reason = (
+                    f"{actor} has no state on {self._node_id} yet, and {node} does not respond. That node may have the "
+                    f"state, since the key {homes[node]!r} leads there"
+                )
+                return no_vote(reason, retryable=True)
         return None
 
     def _enqueue(self, node: NodeId, actor: AddressableReference) -> _Batch:
@@ -146,9 +157,8 @@ class KeyForms:
             with detached():  # the request serves other calls too
                 deliveries = await self._messenger.query(node, actors, query, _TIMEOUT)
             self._hung_until.pop(node, None)
-            for actor, delivery in zip(actors, deliveries or (), strict=False):  # Orbit-RS gives none
-                if isinstance(delivery.reply, StatusResponse):
-                    batch.states[actor] = delivery.reply.state.kind
+            for actor, delivery in zip(actors, deliveries or repeat(Delivery()), strict=False):  # Orbit-RS gives none
+                batch.states[actor] = _state_in(delivery, actor)
         except BaseException as error:  # noqa: BLE001 - a user's interceptor may raise anything
             reraise_fatal(error)
             if isinstance(error, RpcError) and error.status is Status.DEADLINE_EXCEEDED:
@@ -158,3 +168,11 @@ class KeyForms:
 
     def __repr__(self) -> str:
         return f"<KeyForms of {self._node_id}, checking {len(self._checking)}>"
+
+
+def _state_in(delivery: Delivery, actor: AddressableReference) -> StateKind | None:
+    """Return what a node has answered, or None if its participants have failed. Any other keeps no built-in state."""
+    if isinstance(delivery.reply, StatusResponse):
+        return delivery.reply.state.kind
+    has_failed = isinstance(delivery.error, TransactionRefused) and cause_of(delivery.error, actor) == Cause.EXCEPTION
+    return None if has_failed else StateKind.UNKNOWN
