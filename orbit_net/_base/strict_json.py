@@ -7,6 +7,7 @@ stack. With Python's limit, Raft nodes that apply the same command could disagre
 from __future__ import annotations
 
 import json
+import re
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,6 +20,8 @@ DEPTH: Final = 127
 
 TOO_DEEP: Final = f"arrays and objects are nested more than {DEPTH} levels deep"
 _SPACE: Final = " \t\n\r"
+_CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
+"""The JSON form of a key that is not a string. A value without such text needs no search."""
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
 
@@ -57,6 +60,19 @@ def write_json(value: Any) -> str:
         raise ValueError(TOO_DEEP) from None
     if len(text) > DEPTH:
         _check_depth(text, value)
+    return text
+
+
+def write_exact_keys(value: Any) -> str:
+    """Return JSON like :func:`write_json`, but raise :class:`TypeError` for a key that it would turn into a string."""
+    text = write_json(value)
+    pending = [value] if "{" in text and _CONVERTED_KEY.search(text) else []
+    while pending:
+        inner = pending.pop()
+        for key in inner if isinstance(inner, dict) else ():
+            if not isinstance(key, str):
+                raise TypeError(f"a key is of type {type(key).__name__}, and would be read back as a str")
+        pending.extend(_inside(inner))
     return text
 
 

@@ -23,10 +23,7 @@ class Clerk:
     async def enter(self, accounts: list, number: int) -> str:
         """Append a number to all accounts atomically; return the reason if that fails."""
         try:
-            async for attempt in self._coordinator.attempts(within=WITHIN):
-                async with attempt as transaction:
-                    for account in accounts:
-                        await transaction.add_operation(book(account), "enter", number)
+            await self._coordinator.transact([(book(account), "enter", number) for account in accounts], within=WITHIN)
         except TransactionAborted as error:
             return str(error)
         return ""

@@ -69,9 +69,9 @@ _SECTIONS = {
     },
     "transactions": {
         _MAIN: "TransactionNode TransactionCoordinator OpenTransaction Behaviour PostgresParticipant "
-        "TransactionOperation *Attempt*",
+        "TransactionOperation",
         "Settings": "*Config",
-        "Participants": "*Participant* ActorState",
+        "Participants": "*Participant* ActorState REMOVE Removal",
         "Logs": "*Log Stored*",
         "Transport": "TransactionService *Sender BroadcastResult Delivery retry_table",
         "Protobuf converters": "*Converter",

@@ -36,10 +36,7 @@ class Teller:
 
     async def transfer(self, giver: str, taker: str, amount: int) -> str:
         """Move an amount, in as many attempts as it takes."""
-        async for attempt in self._coordinator.attempts():
-            async with attempt as transaction:
-                await transaction.add_operation(purse(giver), "change", -amount)
-                await transaction.add_operation(purse(taker), "change", amount)
+        await self._coordinator.transact([(purse(giver), "change", -amount), (purse(taker), "change", amount)])
         return "done"
 
     async def balances(self, names: list[str]) -> dict[str, int]:

@@ -156,11 +156,13 @@ async def order(node, amounts):
 
 async def order_with_retries(node, amounts):
     """Repeat :func:`order` after retryable errors, and return the last transaction."""
-    async for attempt in node.coordinator.attempts(within=HANG):
-        async with attempt as transaction:
-            for actor, amount in amounts.items():
-                await transaction.add_operation(actor, "change", amount)
-    return transaction
+
+    async def work(transaction):
+        for actor, amount in amounts.items():
+            await transaction.add_operation(actor, "change", amount)
+        return transaction
+
+    return await node.coordinator.transact(work, within=HANG)
 
 
 def manual_id():

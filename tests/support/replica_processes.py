@@ -111,11 +111,13 @@ async def transfer_once(node, point, number, nodes):
     """Commit a first transfer. Then, on the order ``fail``, get a signal at a point of a second one."""
 
     async def transfer(operation_type):
-        async for attempt in node.coordinator.attempts():
-            async with attempt as transaction:
-                emit("begun", transaction.id.to_name(actor("shop")))
-                for name in nodes:
-                    await transaction.add_operation(actor(name), operation_type, number)
+
+        async def work(transaction):
+            emit("begun", transaction.id.to_name(actor("shop")))
+            for name in nodes:
+                await transaction.add_operation(actor(name), operation_type, number)
+
+        await node.coordinator.transact(work)
 
     await transfer("first")
     emit("committed")

@@ -145,8 +145,8 @@ class Behaviour(Protocol):
     def apply(self, state: Any, operation: TransactionOperation, /) -> Any:
         """Return the state after an operation, or raise :class:`TransactionRefused` to vote no.
 
-        Any other exception, or a state that is not JSON, is logged and also counts as a no vote. So does returning
-        None, unless ``state`` is None.
+        Return :data:`REMOVE` to remove the state. Any other exception is logged and also counts as a no vote. So does a
+        state that JSON would change, as with a tuple in it, and returning None, unless ``state`` is None.
         """
 
 

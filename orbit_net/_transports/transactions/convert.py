@@ -40,6 +40,7 @@ from orbit_net._transports.transactions.core.messages import (
     new_operation,
 )
 from orbit_net._transports.transactions.core.refusals import is_outage, outage_vote
+from orbit_net._transports.transactions.core.texts import encodable, sendable
 from orbit_net._transports.transactions.transaction_id import TransactionId, name_of, reference_of
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import AddressableReference, NodeId
@@ -177,9 +178,9 @@ class TransactionVoteConverter:
         """Encode a participant's two-phase commit vote."""
         return TransactionVoteProto(
             vote_type=TransactionVoteProtoVoteType(int(vote.kind)),
-            reason=vote.reason,
+            reason=sendable(vote.reason),
             retryable=vote.retryable,
-            state=vote.state,
+            state=encodable(vote.state),
             unavailable=is_outage(vote),
         )
 
@@ -203,7 +204,7 @@ class TransactionStateConverter:
         """Encode a transaction state."""
         return TransactionStateProto(
             state_type=TransactionStateProtoStateType(int(state.kind)),
-            details=state.details,
+            details=sendable(state.details),
             abort_sent_to_all=is_abort_of_all(state),
         )
 
@@ -245,7 +246,7 @@ class TransactionMessageConverter:
             case Commit():
                 return TransactionMessageProto(commit=CommitMessage(transaction_id=of))
             case Abort():
-                return TransactionMessageProto(abort=AbortMessage(transaction_id=of, reason=message.reason))
+                return TransactionMessageProto(abort=AbortMessage(transaction_id=of, reason=sendable(message.reason)))
             case Acknowledge(participant=participant):
                 return TransactionMessageProto(
                     acknowledge=AckMessage(
@@ -253,7 +254,7 @@ class TransactionMessageConverter:
                         participant_type=participant.addressable_type,
                         participant_key=str(participant.key),
                         success=message.success,
-                        error=message.error,
+                        error=sendable(message.error),
                     )
                 )
             case QueryStatus():
@@ -264,7 +265,9 @@ class TransactionMessageConverter:
             case Read():
                 return TransactionMessageProto(read=ReadMessage(transaction_id=of))
             case ActorState():
-                return TransactionMessageProto(actor_state=ActorStateMessage(transaction_id=of, state=message.state))
+                return TransactionMessageProto(
+                    actor_state=ActorStateMessage(transaction_id=of, state=encodable(message.state))
+                )
 
     @staticmethod
     def from_proto(message: TransactionMessageProto) -> TransactionMessage:

@@ -130,7 +130,7 @@ class TransactionNode(Openable):
         """The participants that this node hosts, with their states and votes."""
         if shared_log is None:
             self.coordinator = TransactionCoordinator(node_id, self.sender, log=log, config=config)
-            """Runs transactions, as with ``transact()``, ``attempts()`` and ``snapshot()``."""
+            """Runs transactions, as with ``transact()`` and ``snapshot()``."""
         else:
             self.coordinator = _replica(node_id, self.sender, shared_log, config)
         self.service = TransactionService(

@@ -53,14 +53,17 @@ async def move(node: TransactionNode, transfer: str, moves: list[tuple[Addressab
 
 async def insist(node: TransactionNode, transfer: str, moves: list[tuple[AddressableReference, int]]) -> int:
     """Retry :func:`move` on conflicts; return the number of attempts, or 0 if it is rejected."""
-    attempts = node.coordinator.attempts()
+    attempts: list[OpenTransaction] = []
+
+    async def work(transaction: OpenTransaction) -> None:
+        attempts.append(transaction)
+        await _add(transaction, transfer, moves)
+
     try:
-        async for attempt in attempts:
-            async with attempt as transaction:
-                await _add(transaction, transfer, moves)
+        await node.coordinator.transact(work)
     except TransactionAborted:
         return 0
-    return attempts.number
+    return len(attempts)
 
 
 async def _add(transaction: OpenTransaction, transfer: str, moves: list[tuple[AddressableReference, int]]) -> None:

@@ -415,10 +415,12 @@ async def test_mtls_cluster_serves_members_and_rejects_clients_without_certifica
             for key in ("k1", "k2", "k3", "k4"):
                 counts = [await node.actors.proxy(Counter, key).add(1) for node in (a, b)]
                 assert counts == [1, 2]
-            async for attempt in a.transactions.coordinator.attempts():
-                async with attempt as transaction:
-                    for number, name in enumerate(("ann", "ben", "cat", "dan")):
-                        await transaction.add_operation(purse(name), "change", number)
+
+            async def work(transaction):
+                for number, name in enumerate(("ann", "ben", "cat", "dan")):
+                    await transaction.add_operation(purse(name), "change", number)
+
+            await a.transactions.coordinator.transact(work)
             async with Channel(a.address, tls=site.for_client()) as channel:
                 with pytest.raises(RpcError):
                     await OperatorServiceStub(channel).get_report(GetReportRequest())

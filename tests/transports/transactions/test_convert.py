@@ -220,7 +220,7 @@ def test_transaction_message_with_an_empty_oneof_fails_to_decode():
 
 
 def test_transaction_operation_copies_its_data_and_requires_json():
-    data = {"amounts": (1, 2), 3: "x"}
+    data = {"amounts": (1, 2), "3": "x"}
     operation = TransactionOperation("1", ACTOR, "debit", data)
     data["amounts"] = ()
     assert operation.operation_data == {"amounts": [1, 2], "3": "x"} == json.loads(operation.data_text)

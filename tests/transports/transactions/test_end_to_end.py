@@ -15,7 +15,6 @@ from orbit_net.client import BreakerPolicy
 from orbit_net.errors import (
     AddressableNotFound,
     ConfigurationError,
-    ConnectionLost,
     OrbitTimeout,
     StorageError,
     TransactionAborted,
@@ -330,12 +329,16 @@ async def test_contending_transactions_all_commit_with_retries():
         pauses = []
 
         async def owner(node):
-            async for attempt in (attempts := node.coordinator.attempts()):
-                async with attempt as transaction:
-                    await transaction.add_operation(account("a"), "debit", {"amount": 1})
-                    await transaction.add_operation(account("b"), "credit", {"amount": 1})
-            assert transaction.state.kind.commits
-            pauses.append(attempts.number)
+            attempts = []
+
+            async def work(transaction):
+                attempts.append(transaction)
+                await transaction.add_operation(account("a"), "debit", {"amount": 1})
+                await transaction.add_operation(account("b"), "credit", {"amount": 1})
+
+            await node.coordinator.transact(work)
+            assert attempts[-1].state.kind.commits
+            pauses.append(len(attempts))
 
         async with anyio.create_task_group() as tasks:
             for number in range(20):
@@ -352,12 +355,14 @@ async def test_snapshot_reads_never_see_a_partial_transfer():
 
         async def mover(node, source, target):
             while not over:
+
+                async def work(transaction):
+                    half = (await transaction.read(source))["balance"] // 2
+                    await transaction.add_operation(source, "debit", {"amount": half})
+                    await transaction.add_operation(target, "credit", {"amount": half})
+
                 with suppress(OrbitTimeout):  # of a read, for which these nodes have a fifth of a second
-                    async for attempt in node.coordinator.attempts():
-                        async with attempt as transaction:
-                            half = (await transaction.read(source))["balance"] // 2
-                            await transaction.add_operation(source, "debit", {"amount": half})
-                            await transaction.add_operation(target, "credit", {"amount": half})
+                    await node.coordinator.transact(work)
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(mover, cluster.nodes["a"], one, two)
@@ -395,29 +400,6 @@ async def test_transaction_can_commit_after_a_read_of_an_unknown_actor_fails():
             assert await transaction.read(account("a")) == {"balance": 100}
             assert await transaction.read(account("a")) == {"balance": 100}
         assert transaction.state.kind.commits
-
-
-@pytest.mark.usefixtures("virtual_time")
-async def test_transaction_retries_stop_on_permanent_errors_or_at_the_time_limit():
-    async with bank("a", "b") as cluster:
-        coordinator = cluster.nodes["a"].coordinator
-
-        async def tried(error, **options):
-            attempts = coordinator.attempts(**options)
-            with pytest.raises(type(error)):
-                async for attempt in attempts:
-                    async with attempt as transaction:
-                        await transaction.add_operation(account("a"), "debit", {"amount": 1_000})
-                        if not isinstance(error, TransactionAborted) or error.retryable:
-                            raise error
-            return attempts.number
-
-        assert await tried(TransactionAborted("not enough money")) == 1
-        assert await tried(KeyError("a bug")) == 1
-        assert await tried(TransactionAborted("busy", retryable=True), within=0.05) > 1
-        with pytest.raises(ConfigurationError, match="not entered"):
-            async for _ in coordinator.attempts():
-                pass
 
 
 @pytest.mark.slow(all_loops=True)
@@ -491,12 +473,14 @@ async def test_transaction_component_reprs_show_their_identity_and_state():
 
 
 async def pay(node, *, reads=False, within=None):
-    async for attempt in node.coordinator.attempts(within=within):
-        async with attempt as transaction:
-            if reads:
-                await transaction.read(account("b"))
-            await transaction.add_operation(account("a"), "debit", {"amount": 1})
-            await transaction.add_operation(account("b"), "credit", {"amount": 1})
+
+    async def work(transaction):
+        if reads:
+            await transaction.read(account("b"))
+        await transaction.add_operation(account("a"), "debit", {"amount": 1})
+        await transaction.add_operation(account("b"), "credit", {"amount": 1})
+
+    await node.coordinator.transact(work, within=within)
 
 
 @pytest.mark.usefixtures("virtual_time")
@@ -522,12 +506,3 @@ async def test_transaction_retries_stop_when_the_participant_stays_down():
             await pay(nodes.nodes["a"], within=1)
         assert caught.value.retryable
         assert nodes.balance("a") == 100
-
-
-@pytest.mark.usefixtures("virtual_time")
-async def test_connection_lost_in_the_transaction_body_is_not_retried():
-    async with bank("a") as nodes:
-        attempts = nodes.nodes["a"].coordinator.attempts()
-        with pytest.raises(ConnectionLost):
-            async with await anext(attempts):
-                raise ConnectionLost("an invocation in the block may have run")

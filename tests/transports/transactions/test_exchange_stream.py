@@ -316,10 +316,9 @@ async def test_transfers_apply_exactly_once_when_2pc_message_streams_are_cut():
                     return
                 name = f"{number}, {turn // 50}"  # another one before its money is at an end
                 names.add(name)
-                async for attempt in node.coordinator.attempts():
-                    async with attempt as transaction:
-                        await transaction.add_operation(account("b", name), "debit", {"amount": 1})
-                        await transaction.add_operation(account("c", name), "credit", {"amount": 1})
+                await node.coordinator.transact(
+                    [(account("b", name), "debit", {"amount": 1}), (account("c", name), "credit", {"amount": 1})]
+                )
                 moved += 1
 
         async with anyio.create_task_group() as tasks:

@@ -192,10 +192,13 @@ async def test_long_outage_costs_transact_few_attempts_and_ends_it_in_its_time()
 async def test_loop_that_turns_to_another_actor_after_some_attempts_keeps_its_pace():
     async with running() as world:
         world.network.down.add("b:1")
-        attempts = world.nodes["a"].coordinator.attempts(within=8)
-        async for attempt in attempts:
-            async with attempt as transaction:
-                await transaction.add_operation(B if attempts.number <= 12 else C, "change", 1)
+        attempts = []
+
+        async def work(transaction):
+            attempts.append(transaction)
+            await transaction.add_operation(B if len(attempts) <= 12 else C, "change", 1)
+
+        await world.nodes["a"].coordinator.transact(work, within=8)
         assert world.nodes["c"].state(C) == 101
 
 
@@ -209,16 +212,19 @@ async def test_probes_do_not_open_the_circuit_in_a_short_outage():
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
 async def test_refusal_that_follows_from_a_stale_read_is_retried(order):
     async with running() as world:
-        attempts = world.nodes["a"].coordinator.attempts()
-        async for attempt in attempts:
-            async with attempt as transaction:
-                price = await transaction.read(B) + 1
-                if attempts.number == 1:
-                    await world.transact([(B, "change", -50)])
-                operations = [(A, "change", -price), (B, "change", price)]
-                for index in order:
-                    await transaction.add_operation(*operations[index])
-        assert (attempts.number, world.nodes["a"].state(A)) == (2, 49)
+        attempts = []
+
+        async def work(transaction):
+            attempts.append(transaction)
+            price = await transaction.read(B) + 1
+            if len(attempts) == 1:
+                await world.transact([(B, "change", -50)])
+            operations = [(A, "change", -price), (B, "change", price)]
+            for index in order:
+                await transaction.add_operation(*operations[index])
+
+        await world.nodes["a"].coordinator.transact(work)
+        assert (len(attempts), world.nodes["a"].state(A)) == (2, 49)
 
 
 async def test_first_of_two_deliberate_refusals_decides_on_the_retry():
@@ -272,14 +278,17 @@ async def test_refusal_that_arises_in_an_outage_is_reported_long_before_the_last
 async def test_attempt_that_outlasts_the_time_of_its_loop_is_sent_and_is_the_last():
     async with running() as world:
         world.network.down.add("b:1")
-        attempts = world.nodes["a"].coordinator.attempts(within=5)
+        attempts = []
+
+        async def work(transaction):
+            attempts.append(transaction)
+            await transaction.add_operation(A, "change", -1 if len(attempts) < 3 else -500)
+            await transaction.add_operation(B, "change", 1)
+            await anyio.sleep(5 if len(attempts) == 3 else 0)
+
         with pytest.raises(TransactionAborted) as raised:
-            async for attempt in attempts:
-                async with attempt as transaction:
-                    await transaction.add_operation(A, "change", -1 if attempts.number < 3 else -500)
-                    await transaction.add_operation(B, "change", 1)
-                    await anyio.sleep(5 if attempts.number == 3 else 0)
-        assert (raised.value.refusal, attempts.number) == ("not enough money", 3)
+            await world.nodes["a"].coordinator.transact(work, within=5)
+        assert (raised.value.refusal, len(attempts)) == ("not enough money", 3)
 
 
 async def test_retry_loop_of_a_program_sends_every_attempt_in_an_outage():

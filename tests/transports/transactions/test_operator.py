@@ -139,31 +139,17 @@ async def test_wait_stopped_needs_an_opened_node_and_returns_when_it_closes():
     assert waiting.cancelled_caught
 
 
-@pytest.mark.parametrize("key", [12, -1.5e30, True, None, "12"])
-async def test_key_that_json_converts_is_warned_of_once(key, caplog):
-    class Seats:
-        def initial(self, actor):
-            return [{}]
-
-        def apply(self, rows, operation):
-            return [{**rows[0], key: operation.operation_data}]
-
-    async with running() as world:
-        world.account = Seats()
-        node = await world.start("b")
-        for name in ("ann", "bob"):
-            await run_transaction(node, {CHECKING: name})
-    assert caplog.text.count(f"the key {key!r}") == (0 if key == "12" else 1)
-
-
 async def test_order_that_outlasts_the_participants_history_commits_at_its_second_attempt():
     async with running("app") as world:
         await world.start("b", participant_config=ParticipantConfig(remembered=4))
         app = world.nodes["app"]
-        attempts = app.coordinator.attempts()
-        async for attempt in attempts:
-            async with attempt as transaction:
-                await transaction.add_operation(CHECKING, "add", -30)
-                if attempts.number == 1:
-                    await run_transaction(app, {actor("b", f"saver-{n}"): 1 for n in range(5)})
-        assert (attempts.number, world.balance(CHECKING)) == (2, 70)
+        attempts = []
+
+        async def work(transaction):
+            attempts.append(transaction)
+            await transaction.add_operation(CHECKING, "add", -30)
+            if len(attempts) == 1:
+                await run_transaction(app, {actor("b", f"saver-{n}"): 1 for n in range(5)})
+
+        await app.coordinator.transact(work)
+        assert (len(attempts), world.balance(CHECKING)) == (2, 70)

@@ -1,5 +1,7 @@
 """A transactional read while the resolver fails."""
 
+from functools import partial
+
 import anyio
 import pytest
 
@@ -21,19 +23,18 @@ def failing_resolver(error, seconds):
     return resolver
 
 
-async def withdraw_half(attempts):
-    async for attempt in attempts:
-        async with attempt as transaction:
-            balance = await transaction.read(CHECKING)
-            await transaction.add_operation(CHECKING, "add", -balance // 2)
+async def withdraw_half(attempts, transaction):
+    attempts.append(transaction)
+    balance = await transaction.read(CHECKING)
+    await transaction.add_operation(CHECKING, "add", -balance // 2)
 
 
 async def test_attempts_retry_a_read_until_the_resolvers_outage_ends():
     async with running("b") as world:
         app = await world.start("app", resolver=failing_resolver(ConnectionError, 5))
-        attempts = app.coordinator.attempts()
-        await withdraw_half(attempts)
-        assert attempts.number > 1
+        attempts = []
+        await app.coordinator.transact(partial(withdraw_half, attempts))
+        assert len(attempts) > 1
         assert world.balance(CHECKING) == 50
 
 
@@ -41,9 +42,9 @@ async def test_attempts_retry_a_read_until_the_resolvers_outage_ends():
 async def test_failed_lookup_of_a_read_ends_in_cluster_error_and_is_retried_only_in_an_outage(error, is_outage):
     async with running("b") as world:
         app = await world.start("app", resolver=failing_resolver(error, 5))
-        attempts = app.coordinator.attempts(within=1)
+        attempts, began = [], anyio.current_time()
         with pytest.raises(ClusterError, match=error.__name__) as raised:
-            await withdraw_half(attempts)
+            await app.coordinator.transact(partial(withdraw_half, attempts), within=1)
         assert raised.value.retryable == is_outage
-        assert (attempts.number > 1, attempts.over) == (is_outage, is_outage)
+        assert (len(attempts) > 1, anyio.current_time() - began >= 1) == (is_outage, is_outage)
         assert (world.balance(CHECKING), world.in_doubt(), app.coordinator.under_way) == (100, 0, 0)

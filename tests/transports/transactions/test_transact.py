@@ -1,13 +1,12 @@
-"""``transact()`` returns only after a commit, and an ``attempts()`` loop does not hide an abort."""
+"""``transact()`` returns only after a commit, for a list of operations and for a function."""
 
-import gc
-import platform
 from contextlib import asynccontextmanager
 
 import anyio
 import pytest
 
-from orbit_net.errors import ConfigurationError, TransactionAborted, TransactionRefused
+from orbit_net.errors import ConfigurationError, ConnectionLost, TransactionAborted, TransactionRefused
+from orbit_net.model import AddressableReference, Int64Key
 from orbit_net.transactions import TransactionOperation, TransactionVote
 from support.by_hand import CHECKING, LEDGER, SAVINGS, Ledger, running
 
@@ -135,63 +134,130 @@ async def test_invalid_operations_are_rejected_and_none_takes_effect(operations,
         assert (balances(world), coordinator.under_way) == ((100, 100), 0)
 
 
-# --- leaving the loop of attempts() --------------------------------------------------------------------
+# --- with a function -----------------------------------------------------------------------------------
 
 
-async def return_in_the_block(coordinator):
-    async for attempt in coordinator.attempts():
-        async with attempt as transaction:
-            await transaction.add_operation(LEDGER, "add", 1)
-            return
+async def test_function_is_repeated_and_its_result_is_returned_only_after_the_commit():
+    tried = []
+
+    async def add(transaction):
+        tried.append(transaction)
+        await transaction.add_operation(LEDGER, "add", len(tried))
+        return len(tried)
+
+    async with bank(conflicts=2) as (_, coordinator):
+        assert await coordinator.transact(add) == 3
+    assert [each.id.previous_attempts for each in tried] == [0, 1, 2]
+    assert [each.state and each.state.kind.commits for each in tried] == [None, None, True]
+    assert tried[-1].states == {LEDGER: "[3]"}
 
 
-async def break_after_the_block(coordinator):
-    async for attempt in coordinator.attempts():
-        async with attempt as transaction:
-            await transaction.add_operation(LEDGER, "add", 1)
-        break
+async def test_each_concurrent_payment_that_is_reported_has_committed():
+    results = []
+
+    async def pay(transaction):
+        if await transaction.read(CHECKING) < 15:
+            return False
+        await transaction.add_operation(CHECKING, "add", -15)
+        await transaction.add_operation(SAVINGS, "add", 15)
+        return True
+
+    async def request():
+        results.append(await coordinator.transact(pay))
+
+    async with bank() as (world, coordinator):
+        async with anyio.create_task_group() as tasks:
+            for _ in range(10):
+                tasks.start_soon(request)
+        assert (sum(results), balances(world)) == (6, (10, 190))
 
 
-async def check_again(coordinator):
-    async for attempt in coordinator.attempts():
-        async with attempt as transaction:
-            await transaction.add_operation(LEDGER, "add", 1)
-        if attempt.again:
-            return
+async def test_function_without_operations_returns():
+    async def nothing(transaction):
+        return "done"
 
-
-async def check_state(coordinator):
-    async for attempt in coordinator.attempts():
-        async with attempt as transaction:
-            await transaction.add_operation(LEDGER, "add", 1)
-        if transaction.state is None:
-            return
-
-
-async def cancel_in_the_backoff(coordinator):
-    with anyio.CancelScope() as scope:
-        async for attempt in coordinator.attempts():
-            async with attempt as transaction:
-                await transaction.add_operation(LEDGER, "add", 1)
-            scope.cancel()
+    async with bank() as (_, coordinator):
+        assert (await coordinator.transact(nothing), coordinator.under_way) == ("done", 0)
 
 
 @pytest.mark.parametrize(
-    ("handler", "conflicts", "is_logged"),
-    [
-        (return_in_the_block, 1, True),
-        (break_after_the_block, 1, True),
-        (return_in_the_block, 0, False),
-        (check_again, 1, False),
-        (check_state, 1, False),
-        (cancel_in_the_backoff, 1, False),
-        (lambda coordinator: coordinator.transact([(LEDGER, "add", 1)]), 3, False),
-    ],
+    "error",
+    [KeyError("a bug"), TransactionAborted("of another", retryable=True), ConnectionLost("of a call")],
+    ids=repr,
 )
-async def test_leaving_the_loop_logs_an_error_only_for_an_unseen_abort(handler, conflicts, is_logged, caplog):
-    async with bank(conflicts) as (_, coordinator):
-        await handler(coordinator)
-        if platform.python_implementation() != "CPython":
-            gc.collect()
-    errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
-    assert ["attempts() loop" in text and "busy" in text for text in errors] == [True] * is_logged
+async def test_own_error_of_a_function_aborts_and_is_not_retried(error):
+    tried = []
+
+    async def fail(transaction):
+        tried.append(await transaction.add_operation(CHECKING, "add", -1))
+        raise error
+
+    async with bank() as (world, coordinator):
+        with pytest.raises(type(error)):
+            await coordinator.transact(fail)
+        assert (len(tried), balances(world), coordinator.under_way) == (1, (100, 100), 0)
+
+
+async def generator(transaction):
+    yield
+
+
+@pytest.mark.parametrize("function", [lambda transaction: TRANSFER, generator], ids=["plain", "generator"])
+async def test_function_that_is_not_async_is_refused(function):
+    async with bank() as (_, coordinator):
+        with pytest.raises(ConfigurationError, match="async def"):
+            await coordinator.transact(function)
+        assert coordinator.under_way == 0
+
+
+@pytest.mark.parametrize(("end", "text"), [("idle", "within 60 s"), ("abort", "by hand"), ("close", "has stopped")])
+async def test_function_is_cancelled_when_its_transaction_ends(end, text):
+    async def hang(transaction):
+        await transaction.add_operation(CHECKING, "add", -1)
+        if end == "abort":
+            world.tasks.start_soon(coordinator.abort_transaction, transaction.id, "by hand")
+        elif end == "close":
+            world.tasks.start_soon(world.stop, "app")
+        await anyio.sleep_forever()
+
+    async with bank() as (world, coordinator):
+        with anyio.fail_after(61), pytest.raises(TransactionAborted, match=text):
+            await coordinator.transact(hang)
+        assert balances(world) == (100, 100)
+
+
+async def test_transaction_that_outlives_its_function_takes_no_operation_and_no_read():
+    async def leak(transaction):
+        await transaction.add_operation(CHECKING, "add", -1)
+        return transaction
+
+    async with bank() as (world, coordinator):
+        transaction = await coordinator.transact(leak)
+        with pytest.raises(TransactionRefused, match="COMMITTED"):
+            await transaction.add_operation(SAVINGS, "add", 1)
+        with pytest.raises(TransactionRefused, match="COMMITTED"):
+            await transaction.read(SAVINGS)
+        assert balances(world) == (99, 100)
+
+
+async def test_read_after_a_change_is_refused_and_not_retried():
+    tried = []
+
+    async def work(transaction):
+        tried.append([await transaction.read(CHECKING), await transaction.read(CHECKING)])
+        await transaction.add_operation(CHECKING, "add", -60)
+        await transaction.read(SAVINGS)
+        await transaction.read(CHECKING)
+
+    async with bank() as (world, coordinator):
+        with pytest.raises(TransactionRefused, match="a read would not see"):
+            await coordinator.transact(work)
+        assert (tried, balances(world)) == ([[100, 100]], (100, 100))
+
+
+async def test_read_after_a_change_is_refused_for_another_form_of_the_key():
+    async with bank() as (_, coordinator):
+        with pytest.raises(TransactionRefused, match="a read would not see"):
+            async with coordinator.transaction() as transaction:
+                await transaction.add_operation(AddressableReference("b", Int64Key(42)), "add", 1)
+                await transaction.read(AddressableReference.of("b", "42"))

@@ -82,9 +82,7 @@ async def transaction_node(folder, notes):
         nodes.add(NodeInfo(NODE, "127.0.0.1", int(address.rpartition(":")[2]), NodeCapabilities(("Notes",))))
         async with node:
             for note in notes:
-                async for attempt in node.coordinator.attempts():  # a vote of the last run may hold the lock
-                    async with attempt as transaction:
-                        await transaction.add_operation(NOTES, "add", note)
+                await node.coordinator.transact([(NOTES, "add", note)])  # a vote of the last run may hold the lock
             return node.state(NOTES)
 
 

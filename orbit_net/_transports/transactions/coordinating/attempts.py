@@ -1,8 +1,4 @@
-"""The retry loop of ``attempts()``.
-
-An attempt that will be retried suppresses its abort, and cannot see whether the loop then continues. A ``return`` in
-the loop would pass for a commit. So, as for an exception that an asyncio task never hands over, the abort is logged
-if the loop's iterator is discarded before the loop or the program has taken the outcome.
+"""The retry loop of ``transact()``.
 
 In an outage, an attempt may be *skipped*: it aborts before any Prepare (see :mod:`..sending.outages`). That hides a
 refusal of a healthy participant. So attempts are also sent at growing intervals, and a skipped one is never the last.
@@ -10,25 +6,29 @@ refusal of a healthy participant. So attempts are also sent at growing intervals
 
 from __future__ import annotations
 
-import logging
-import weakref
+from inspect import isawaitable
 from random import Random
-from typing import TYPE_CHECKING, Final, Protocol, Self
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 import anyio.lowlevel
 
-from orbit_net._base.public import set_module
-from orbit_net.errors import ConfigurationError, TransactionAborted
+from orbit_net._base.validation import Timeout, duration
+from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
+from orbit_net.errors import ConfigurationError, OrbitError, TransactionAborted
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-    from contextlib import AbstractAsyncContextManager
-    from types import TracebackType
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-    from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
+    from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+    from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net._transports.transactions.sending.outages import Obstacle
+    from orbit_net.model import AddressableReference
 
+T = TypeVar("T")
 
+_WITHIN: Final = 30.0
+"""The default time limit for starting another attempt, in seconds."""
 _INITIAL_BACKOFF: Final = 0.01
 _MAX_BACKOFF: Final = 0.5
 _QUICK_ATTEMPTS: Final = 6
@@ -40,71 +40,73 @@ _FIRST_RESEND: Final = 0.25
 _RESEND_GROWTH: Final = 4
 """The factor by which a call's age grows between two such attempts. In 30 s, a healthy participant votes six times."""
 
-_log = logging.getLogger("orbit_net.transactions")
 
-
-class _Begin(Protocol):
-    def __call__(self, *, previous_attempts: int) -> AbstractAsyncContextManager[OpenTransaction]: ...
-
-
-@set_module("orbit_net.transactions")
 class Attempts:
-    """An async iterator that yields a new transaction attempt after each retryable failure.
+    """The attempts of one call. Each is a new transaction, with a higher priority for locks."""
 
-    See :meth:`~orbit_net.transactions.TransactionCoordinator.attempts`. ``number`` is the count of attempts so far.
-    """
-
-    def __init__(
-        self,
-        begin: _Begin,
-        within: float,
-        random: Random | None = None,
-        *,
-        has_fixed_operations: bool = False,
-        wait_for_log: Callable[[], Awaitable[None]] | None = None,
-    ) -> None:
-        self.number = 0
-        self._begin = begin
-        self._within = within
-        self._start = self._end = 0.0
-        self._send_at = 0.0
+    def __init__(self, engine: CoordinatorEngine, within: Timeout, vote_timeout: Timeout) -> None:
+        limit = _WITHIN if within is None else duration("within", within)
+        self._vote_timeout = None if vote_timeout is None else duration("vote_timeout", vote_timeout)
+        self._engine = engine
+        self._random = engine.random
+        self._count = 0
+        self._start = anyio.current_time()
+        self._end = self._start + limit
+        self._send_at = self._start
         """From this time on, the next attempt cannot be skipped."""
-        self._random = random
-        self._last: TransactionAttempt | None = None
-        self._has_fixed_operations = has_fixed_operations
-        """Whether each attempt needs the same actors. A program's own loop may turn to others after some attempts."""
-        self._wait_for_log = wait_for_log
-        """Of a coordinator that may open in an outage of its log: waits until a transaction can begin."""
 
-    def __aiter__(self) -> Self:
-        return self
+    async def commit(self, operations: Sequence[TransactionOperation]) -> Mapping[AddressableReference, str]:
+        """Commit operations, and return what the actors have sent with their votes."""
 
-    async def __anext__(self) -> TransactionAttempt:
-        if self._last is None:
-            self._start = self._send_at = anyio.current_time()
-            self._end = self._start + self._within
-            await anyio.lowlevel.checkpoint()
-            if self._wait_for_log is not None:
-                with anyio.CancelScope(deadline=self._end):
-                    await self._wait_for_log()
-        elif self._last.again is None:
-            raise ConfigurationError("a transaction attempt was not entered: use 'async with attempt as transaction'")
-        elif not self._last.again:
-            raise StopAsyncIteration
-        else:
-            await anyio.sleep(self.pause())
-            await self._wait_out_outage(self._last)
-        self._last = TransactionAttempt(self._begin(previous_attempts=self.number), self)
-        self.number += 1
-        return self._last
+        async def add_all(transaction: OpenTransaction) -> OpenTransaction:
+            for operation in operations:
+                await self._engine.add_operation(transaction.id, operation)
+            return transaction
 
-    async def _wait_out_outage(self, last: TransactionAttempt) -> None:
-        """If an outage has aborted the last attempt, wait for its end. Another attempt could not commit any sooner."""
-        transaction = last._transaction  # noqa: SLF001 - of this module
-        obstacle = None if transaction is None else transaction._skipped_for  # noqa: SLF001 - same package
-        if obstacle is not None and obstacle.wait and self._has_fixed_operations and self.number > _QUICK_ATTEMPTS:
+        return (await self._repeat(add_all, has_fixed_operations=True)).states
+
+    async def run(self, function: Callable[[OpenTransaction], Awaitable[T]]) -> T:
+        """Run a program's function in a transaction until that commits, and return its last result."""
+
+        async def call(transaction: OpenTransaction) -> T:
+            with self._engine.while_active(transaction.id):
+                pending = function(transaction)
+                if not isawaitable(pending):
+                    raise ConfigurationError("transact() needs an 'async def' function that has no 'yield'")
+                return await pending
+
+        return await self._repeat(call, has_fixed_operations=False)
+
+    async def _repeat(self, work: Callable[[OpenTransaction], Awaitable[T]], *, has_fixed_operations: bool) -> T:
+        if self._engine.wait_for_log is not None:
+            with anyio.CancelScope(deadline=self._end):
+                await self._engine.wait_for_log()
+        while True:
+            attempt = Attempt(may_be_empty=not has_fixed_operations, skippable_until=self._skippable_until())
+            is_committing = False
+            try:
+                async with self._engine.transaction(self._vote_timeout, self._count, attempt) as transaction:
+                    result = await work(transaction)
+                    is_committing = True
+            except OrbitError as error:
+                is_own = isinstance(error, TransactionAborted) if is_committing else error is attempt.failed_read
+                is_over = anyio.current_time() >= self._end and attempt.skipped_for is None
+                if not (is_own and error.retryable) or is_over:
+                    raise
+            else:
+                return result
+            finally:
+                attempt.failed_read = None  # its traceback refers to this frame
+            self._count += 1
+            await anyio.sleep(self._backoff())
+            if has_fixed_operations:  # a program's function may turn to other actors
+                await self._wait_out(attempt.skipped_for)
+
+    async def _wait_out(self, outage: Obstacle | None) -> None:
+        """Wait for the end of an outage that has aborted the last attempt. Another could not commit any sooner."""
+        if outage is not None and outage.wait and self._count > _QUICK_ATTEMPTS:
             with anyio.CancelScope(deadline=min(self._send_at, anyio.current_time() + _MAX_OUTAGE_WAIT)):
-                await obstacle.wait()
+                await outage.wait()
 
     def _skippable_until(self) -> float | None:
         """Return until when the attempt that starts now may be skipped. If it must be sent, plan the next such one."""
@@ -114,88 +116,9 @@ class Attempts:
         self._send_at = min(self._end, self._start + max(_FIRST_RESEND, (now - self._start) * _RESEND_GROWTH))
         return None
 
-    def pause(self) -> float:
-        """Return the backoff before the next attempt at a transaction, in seconds, with jitter."""
+    def _backoff(self) -> float:
         self._random = self._random or Random()  # seeding is slow, and most transactions need one attempt
-        return self._random.uniform(0.0, min(_INITIAL_BACKOFF * 2 ** min(self.number - 1, 16), _MAX_BACKOFF))
-
-    @property
-    def over(self) -> bool:
-        """Whether the time limit for retrying the transaction has passed."""
-        return anyio.current_time() >= self._end
+        return self._random.uniform(0.0, min(_INITIAL_BACKOFF * 2 ** min(self._count - 1, 16), _MAX_BACKOFF))
 
     def __repr__(self) -> str:
-        return f"<Attempts, {self.number} made>"
-
-
-@set_module("orbit_net.transactions")
-class TransactionAttempt:
-    """One attempt at a transaction, for ``async with``. Afterwards, ``again`` is whether it will be retried."""
-
-    def __init__(self, block: AbstractAsyncContextManager[OpenTransaction], owner: Attempts) -> None:
-        self._again: bool | None = None
-        self._block = block
-        self._owner: Attempts | None = owner
-        self._number = owner.number + 1
-        self._transaction: OpenTransaction | None = None
-        self._unseen_abort: weakref.finalize[[str], Attempts] | None = None
-
-    @property
-    def again(self) -> bool | None:
-        """Whether the attempt has aborted and will be retried. None before it is entered."""
-        if self._unseen_abort is not None:
-            self._unseen_abort.detach()
-        return self._again
-
-    @again.setter
-    def again(self, again: bool | None) -> None:
-        self._again = again
-
-    async def __aenter__(self) -> OpenTransaction:
-        self.again = False
-        self._transaction = await self._block.__aenter__()
-        assert self._owner is not None
-        self._transaction._skippable_until = self._owner._skippable_until()  # noqa: SLF001 - same package
-        return self._transaction
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool:
-        try:
-            await self._block.__aexit__(kind, error, trace)
-        except TransactionAborted as aborted:
-            if not (aborted.retryable and self._retry_after(aborted)):
-                raise
-            return True
-        return self._is_retryable(error) and self._retry_after(error)
-
-    def _retry_after(self, error: BaseException | None) -> bool:
-        """Have the loop continue after a retryable error, and return True, unless its time is over."""
-        assert self._owner is not None
-        assert self._transaction is not None
-        if self._owner.over and self._transaction._skipped_for is None:  # noqa: SLF001 - same package
-            return False
-        self._again = True
-        self._unseen_abort = weakref.finalize(self._owner, _log_unseen_abort, str(error))
-        self._transaction._on_state_read = self._unseen_abort.detach  # noqa: SLF001 - same package
-        self._owner = None  # without a reference cycle, a loop that is left is discarded immediately
-        return True
-
-    def _is_retryable(self, error: BaseException | None) -> bool:
-        """Whether an error of the block comes from the transaction itself, and another attempt may succeed."""
-        assert self._transaction is not None
-        failed_read, self._transaction._failed_read = self._transaction._failed_read, None  # noqa: SLF001 - same package
-        if isinstance(error, TransactionAborted):
-            return error.retryable
-        return failed_read is not None and error is failed_read and failed_read.retryable
-
-    def __repr__(self) -> str:
-        return f"<TransactionAttempt {self._number}>"
-
-
-def _log_unseen_abort(reason: str) -> None:
-    _log.error(
-        "a transaction has aborted, and its attempts() loop was left before the retry, so nothing was committed. Use "
-        "transact(), or move 'return' or 'break' after the loop. The abort: %s",
-        reason,
-    )
+        return f"<Attempts, {self._count} failed>"

@@ -15,26 +15,26 @@ What follows a fault of the coordinator:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from uuid import uuid4
 
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
+from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
-from orbit_net._transports.transactions.coordinating.open_transaction import operations_of
+from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, operations_of
 from orbit_net._transports.transactions.core.read import reading
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
     from contextlib import AbstractAsyncContextManager
     from random import Random
 
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import TransactionConfig
-    from orbit_net._transports.transactions.coordinating.attempts import Attempts
     from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction, OperationLike
     from orbit_net._transports.transactions.core.messages import (
         Acknowledge,
@@ -49,6 +49,8 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.transport import TransactionMessageSender
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, NodeId
+
+T = TypeVar("T")
 
 
 @set_module("orbit_net.transactions")
@@ -198,73 +200,78 @@ class TransactionCoordinator(Openable):
 
         Raises like :meth:`commit_transaction`. An exception from the block propagates.
         """
-        return self._engine.transaction(timeout=timeout, previous_attempts=previous_attempts)
+        return self._engine.transaction(timeout, previous_attempts, Attempt())
+
+    @overload
+    async def transact(
+        self, operations: Iterable[OperationLike], *, within: Timeout = None, vote_timeout: Timeout = None
+    ) -> Mapping[AddressableReference, str]: ...
+
+    @overload
+    async def transact(
+        self,
+        operations: Callable[[OpenTransaction], Awaitable[T]],
+        *,
+        within: Timeout = None,
+        vote_timeout: Timeout = None,
+    ) -> T: ...
 
     @checkpoint_failures
     async def transact(
-        self, operations: Iterable[OperationLike], *, within: Timeout = None, vote_timeout: Timeout = None
-    ) -> Mapping[AddressableReference, str]:
+        self,
+        operations: Iterable[OperationLike] | Callable[[OpenTransaction], Awaitable[Any]],
+        *,
+        within: Timeout = None,
+        vote_timeout: Timeout = None,
+    ) -> Any:
         """Commit operations as one transaction, retrying conflicts and outages. It returns only after a commit.
+
+        If the operations depend on a read, pass an async function of an :class:`OpenTransaction`. It runs once for each
+        attempt, so it should have no other effects. Its own exceptions abort the transaction and are not retried. It is
+        cancelled if its transaction ends first, as at ``config.idle_timeout``.
 
         Raises like :meth:`commit_transaction`. After :class:`TransactionAborted` or :class:`TransactionRefused`, as
         above ``max_operations``, nothing has changed. If the caller is cancelled, the transaction may have committed.
 
         Args:
             operations: Tuples of an actor, an operation's type and its JSON data, which may be left out. An item may
-                also be a :class:`TransactionOperation`.
+                also be a :class:`TransactionOperation`. Or the function that adds the operations.
             within: The time after which no further attempt starts, by default 30 s.
             vote_timeout: The time for which each attempt waits for its votes, by default ``config.timeout``.
 
         Returns:
-            The JSON text that each actor has sent with its vote, such as the result of a
-            :class:`PostgresParticipant`'s ``apply``. A :class:`Behaviour` sends none.
+            The function's result. For a list, the JSON text that each actor has sent with its vote, such as the result
+            of a :class:`PostgresParticipant`'s ``apply``. A :class:`Behaviour` sends none.
 
         Example::
 
-            try:
-                await coordinator.transact([(alice, "change", -30), (bob, "change", 30)])
-            except TransactionAborted as error:
-                print(error.refusal or "try again later")
+            await coordinator.transact([(alice, "change", -30), (bob, "change", 30)])
+
+
+            async def move_all(transaction):
+                balance = await transaction.read(alice)
+                await transaction.add_operation(alice, "change", -balance)
+                await transaction.add_operation(bob, "change", balance)
+                return balance
+
+
+            moved = await coordinator.transact(move_all)
         """
-        listed = operations_of(operations)
-        states: Mapping[AddressableReference, str] = {}
-        async for attempt in self._engine.attempts(within, vote_timeout, has_fixed_operations=True):
-            async with attempt as transaction:
-                for operation in listed:
-                    await self._engine.add_operation(transaction.id, operation)
-            states = transaction.states
-        return states
-
-    def attempts(self, *, within: Timeout = None, vote_timeout: Timeout = None) -> Attempts:
-        """Yield attempts at a transaction that reads, retrying conflicts and outages for ``within`` (default 30 s).
-
-        Each attempt is a :meth:`transaction`, whose ``timeout`` is ``vote_timeout``. After a ``retryable`` error the
-        loop continues with jittered backoff; other errors propagate. Lock priority rises with each attempt, which
-        prevents starvation.
-
-        Only the end of the loop shows that the transaction has committed, so do not ``return`` or ``break`` in it.
-        Leaving it after an abort logs an error, unless the program has checked ``attempt.again`` or
-        ``transaction.state``. For operations that depend on no read, use :meth:`transact`.
-
-        Example::
-
-            async for attempt in coordinator.attempts():
-                async with attempt as transaction:
-                    balance = await transaction.read(alice)
-                    await transaction.add_operation(alice, "change", -balance)
-                    await transaction.add_operation(bob, "change", balance)
-        """
-        return self._engine.attempts(within, vote_timeout)
+        attempts = Attempts(self._engine, within, vote_timeout)
+        if callable(operations):
+            return await attempts.run(operations)
+        return await attempts.commit(operations_of(operations, self.config.max_operations))
 
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set.
 
         If the state has changed by the prepare phase, the transaction aborts with a ``retryable`` error. Raises the
-        sender's error if the actor is unreachable, :class:`TransactionRefused` if it cannot be read, and otherwise like
-        :meth:`add_operation`.
+        sender's error if the actor is unreachable, :class:`TransactionRefused` if it cannot be read or the transaction
+        has already changed it, and otherwise like :meth:`add_operation`.
         """
         return await self._engine.read(transaction_id, actor)
 
+    @checkpoint_failures
     async def snapshot(
         self, actors: Iterable[AddressableReference], *, within: Timeout = None
     ) -> dict[AddressableReference, Any]:
@@ -273,13 +280,13 @@ class TransactionCoordinator(Openable):
         It runs a read-only transaction, which costs as much as one that writes, and retries it after a conflict. Raises
         like :meth:`commit_transaction`.
         """
-        wanted = tuple(dict.fromkeys(actors))
-        states: Mapping[AddressableReference, str] = {}
-        async for attempt in self.attempts(within=within):
-            async with attempt as transaction:
-                for actor in wanted:
-                    await self._engine.add_operation(transaction.id, reading(str(uuid4()), actor))
-            states = transaction.states
+        wanted: dict[AddressableReference, None] = {}
+        for actor in actors:
+            wanted[actor] = None
+            if len(wanted) > self.config.max_operations:
+                raise TransactionRefused(f"a snapshot has at most max_operations ({self.config.max_operations}) actors")
+        reads = [reading(str(uuid4()), actor) for actor in wanted]
+        states = await Attempts(self._engine, within, None).commit(reads)
         for actor in wanted:
             if actor not in states:
                 raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")

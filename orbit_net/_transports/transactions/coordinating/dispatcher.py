@@ -130,7 +130,7 @@ class Dispatcher:
                 return f"{error} to prepare; the cause is in the log of its node", error.retryable
             return f"{actor} refused to prepare: {error}", error.retryable
         if _is_too_large(error):
-            return f"the operations for the node of {actor} are too large: {error}", False
+            return f"a message to or from the node of {actor} is too large: {error}", False
         if isinstance(error, OrbitTimeout):
             actors = [other for other, delivery in result.deliveries.items() if delivery.error is error]
             return f"no vote from {self.describe(transaction_id, actors)}: {error}", error.retryable

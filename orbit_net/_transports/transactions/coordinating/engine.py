@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
 from uuid import uuid4
@@ -21,7 +21,6 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, duration, instance
 from orbit_net._transports.common.feature_settings import TransactionConfig
-from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
@@ -42,6 +41,7 @@ from orbit_net._transports.transactions.core.messages import (
 )
 from orbit_net._transports.transactions.core.read import reading
 from orbit_net._transports.transactions.core.records import Decided
+from orbit_net._transports.transactions.core.texts import check_actor
 from orbit_net._transports.transactions.core.transaction import Phase
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.report import Report, ReportedParticipants
@@ -61,18 +61,20 @@ from orbit_net.errors import (
     TransactionInDoubt,
     TransactionRefused,
 )
+from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
     from random import Random
 
+    from orbit_net._transports.transactions.coordinating.open_transaction import Attempt
     from orbit_net._transports.transactions.core.coordinator import CoordinatorEffects
     from orbit_net._transports.transactions.core.effects import News
     from orbit_net._transports.transactions.core.records import DecisionRecord, StoredDecisions
     from orbit_net._transports.transactions.core.transaction import Transaction
     from orbit_net._transports.transactions.storage.log import DecisionLog
     from orbit_net._transports.transactions.transport import BroadcastResult, Delivery, TransactionMessageSender
-    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.model import NodeId
 
 _log = logging.getLogger("orbit_net.transactions")
 
@@ -80,10 +82,6 @@ _REFUSED_REMEDY: Final = (
     "If a participant's node has started without its data, restart it with that data, and it commits. Otherwise "
     "reconcile the data by hand. Then call coordinator.forget() for what remains in coordinator.refused_commits"
 )
-
-
-_ATTEMPTS: Final = 30.0
-"""The default time limit for starting another attempt, in seconds."""
 
 
 class CoordinatorEngine(Openable):
@@ -123,11 +121,13 @@ class CoordinatorEngine(Openable):
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
         self._run_id: int | None = None
-        self._random = random
+        self.random = random
         self._latest_ms = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
         self._waiters: dict[TransactionId, OutcomeWaiter] = {}
-        self._wait_for_log: Callable[[], Awaitable[None]] | None = None
+        self._functions: dict[TransactionId, anyio.CancelScope] = {}
+        self.wait_for_log: Callable[[], Awaitable[None]] | None = None
+        """Of a coordinator that may open in an outage of its log: waits until a transaction can begin."""
         self.before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
         """Waits until a transaction may begin. Always a checkpoint."""
 
@@ -244,6 +244,8 @@ class CoordinatorEngine(Openable):
     def _end(self, error: OrbitError) -> None:
         for waiter in self._waiters.values():
             waiter.fail(error)
+        for scope in self._functions.values():
+            scope.cancel()
 
     # --- application interface -------------------------------------------------------------------
 
@@ -269,7 +271,7 @@ class CoordinatorEngine(Openable):
         if not log_id:
             # Participants order the transactions of a log without an ID by this time, so it must not go back.
             now_ms = self._latest_ms = max(self._latest_ms, now_ms)
-        uuid = marked_uuid(self._run_id or log_id, self._random)
+        uuid = marked_uuid(self._run_id or log_id, self.random)
         return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
@@ -320,48 +322,55 @@ class CoordinatorEngine(Openable):
 
     @asynccontextmanager
     async def transaction(
-        self, *, timeout: Timeout = None, previous_attempts: int = 0
+        self, timeout: Timeout, previous_attempts: int, attempt: Attempt
     ) -> AsyncIterator[OpenTransaction]:
         """Run a block as a transaction, which commits on normal exit and aborts on an exception."""
         identity = await self.begin_transaction(timeout=timeout, previous_attempts=previous_attempts)
-        opened = OpenTransaction(self, identity)
+        transaction = self._core.transactions[identity]
+        opened = OpenTransaction(self, identity, attempt)
         try:
             yield opened
-            if (until := opened._skippable_until) is not None:  # noqa: SLF001 - same package
-                await self._abort_in_outage(opened, until)
+            if attempt.may_be_empty and transaction.phase is Phase.ACTIVE and not transaction.operations:
+                self._abort_if_undecided(identity, "it has no operations")
+                return
+            if attempt.skippable_until is not None:
+                await self._abort_in_outage(transaction, attempt, attempt.skippable_until)
             waiter = await self._commit(identity)
         except BaseException:
             self._abort_if_undecided(identity, "the transaction block raised an exception")
             raise
         opened.state, opened.states = waiter.result(), waiter.states
 
-    async def _abort_in_outage(self, opened: OpenTransaction, until: float) -> None:
+    async def _abort_in_outage(self, transaction: Transaction, attempt: Attempt, until: float) -> None:
         """Raise :class:`TransactionAborted` before any Prepare, if a participant's node or database is still down."""
-        transaction = self._core.transactions.get(opened.id)
-        if transaction is None or not self.serving:
+        if transaction.id not in self._core.transactions or not self.serving:
             return  # the commit reports it
-        obstacle = await self._dispatcher.route.find_outage(opened.id, list(transaction.participants.values()))
+        obstacle = await self._dispatcher.route.find_outage(transaction.id, list(transaction.participants.values()))
         if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
-            self._abort_if_undecided(opened.id, obstacle.reason)
-            opened._skipped_for = obstacle  # noqa: SLF001 - same package
+            self._abort_if_undecided(transaction.id, obstacle.reason)
+            attempt.skipped_for = obstacle
             raise TransactionAborted(obstacle.reason, retryable=True)
 
-    def attempts(self, within: Timeout, vote_timeout: Timeout, *, has_fixed_operations: bool = False) -> Attempts:
-        """Return the attempts at one transaction; see :class:`Attempts`."""
-        limit = _ATTEMPTS if within is None else duration("within", within)
-        timeout = None if vote_timeout is None else duration("vote_timeout", vote_timeout)
-        return Attempts(
-            partial(self.transaction, timeout=timeout),
-            limit,
-            self._random,
-            has_fixed_operations=has_fixed_operations,
-            wait_for_log=self._wait_for_log,
-        )
+    @contextmanager
+    def while_active(self, identity: TransactionId) -> Iterator[None]:
+        """Cancel the block if its transaction ends, as at ``idle_timeout``, and raise :class:`TransactionAborted`."""
+        transaction = self._core.transactions[identity]
+        with anyio.CancelScope() as scope:
+            self._functions[identity] = scope
+            try:
+                yield
+            finally:
+                del self._functions[identity]
+        if scope.cancel_called:
+            raise TransactionAborted(transaction.reason or f"the coordinator {self.node_id} has stopped")
 
     @checkpoint_failures
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set."""
         self._check()
+        instance("actor", actor, AddressableReference, optional=False)
+        check_actor("the actor", actor)
+        self._core.check_read(transaction_id, actor)
         answer = await self._sender.send_message(actor, Read(transaction_id), timeout=self.config.resend_max)
         if not isinstance(answer, ActorState):
             raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
@@ -429,6 +438,8 @@ class CoordinatorEngine(Openable):
         waiter = self._waiters.get(news.transaction_id)
         if waiter is not None:
             waiter.update_state(news)
+        elif news.state.kind.aborts and news.transaction_id in self._functions:
+            self._functions[news.transaction_id].cancel()
 
     def _emit(self, phase: str, identity: TransactionId, outcome: str = "") -> None:
         from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed

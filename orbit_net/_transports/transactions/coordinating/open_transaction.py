@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import uuid4
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.transactions.core.messages import TransactionOperation, TransactionState
-from orbit_net.errors import OrbitError
+from orbit_net.errors import OrbitError, TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
     from orbit_net._transports.transactions.sending.outages import Obstacle
@@ -24,12 +25,18 @@ OperationLike: TypeAlias = (
 )
 
 
-def operations_of(given: Iterable[OperationLike]) -> list[TransactionOperation]:
-    """Return the operations of ``transact()``, with copies of their data. Raises :class:`ConfigurationError`."""
+def operations_of(given: Iterable[OperationLike], limit: int) -> list[TransactionOperation]:
+    """Return the operations of ``transact()``, with copies of their data.
+
+    Raises :class:`ConfigurationError`, or :class:`TransactionRefused` as soon as there are more than ``limit``.
+    """
+    expected = "a list of tuples (actor, type, data), or an async function"
     if not isinstance(given, Iterable):
-        raise invalid_argument("operations", given, "a list of tuples (actor, type, data)", secret=True)
+        raise invalid_argument("operations", given, expected, secret=True)
     operations = []
     for index, item in enumerate(given):
+        if index == limit:
+            raise TransactionRefused(f"the transaction has more than max_operations ({limit}) operations")
         match item:
             case (actor, operation_type, data):
                 operations.append(TransactionOperation(str(uuid4()), actor, operation_type, data))
@@ -42,35 +49,38 @@ def operations_of(given: Iterable[OperationLike]) -> list[TransactionOperation]:
     return operations
 
 
+@dataclass(slots=True)
+class Attempt:
+    """What the retry loop and one of its transactions tell each other.
+
+    Args:
+        may_be_empty: Whether the transaction may end without operations.
+        skippable_until: Until when an outage may abort it before any Prepare.
+        skipped_for: The outage that has done so.
+        failed_read: The error of its last failed read. No other error of a program's function is retried.
+    """
+
+    may_be_empty: bool = False
+    skippable_until: float | None = None
+    skipped_for: Obstacle | None = None
+    failed_read: OrbitError | None = None
+
+
 @set_module("orbit_net.transactions")
 class OpenTransaction:
-    """A transaction in progress, which collects operations until its ``async with`` block ends.
+    """A transaction in progress, which collects operations until its function or its ``async with`` block ends.
 
     After a commit, ``states`` maps actors to the JSON text that they have sent with their votes: the result of a
     :class:`PostgresParticipant`'s ``apply``, or the state that an operation has asked to read.
     """
 
-    def __init__(self, engine: CoordinatorEngine, identity: TransactionId) -> None:
+    def __init__(self, engine: CoordinatorEngine, identity: TransactionId, attempt: Attempt) -> None:
         self.id = identity
-        self._state: TransactionState | None = None
+        self.state: TransactionState | None = None
+        """The outcome once the transaction has committed, and otherwise None."""
         self.states: Mapping[AddressableReference, str] = {}
         self._engine = engine
-        self._failed_read: OrbitError | None = None
-        self._on_state_read: Callable[[], object] | None = None
-        self._skippable_until: float | None = None
-        """Set by ``attempts()``, which then repeats the transaction if an outage aborts it before any Prepare."""
-        self._skipped_for: Obstacle | None = None
-
-    @property
-    def state(self) -> TransactionState | None:
-        """The outcome once the transaction has committed, and otherwise None."""
-        if self._on_state_read is not None:
-            self._on_state_read()
-        return self._state
-
-    @state.setter
-    def state(self, state: TransactionState | None) -> None:
-        self._state = state
+        self._attempt = attempt
 
     async def add_operation(
         self,
@@ -95,12 +105,12 @@ class OpenTransaction:
     async def read(self, actor: AddressableReference) -> Any:
         """Return an actor's committed state. The transaction commits only if that state is still current.
 
-        The result excludes this transaction's own operations. Raises like :meth:`TransactionCoordinator.read`.
+        Read an actor before you change it. Raises like :meth:`TransactionCoordinator.read`.
         """
         try:
             return await self._engine.read(self.id, actor)
         except OrbitError as error:
-            self._failed_read = error  # for attempts(), which must not retry other errors of the block
+            self._attempt.failed_read = error
             raise
 
     def __repr__(self) -> str:

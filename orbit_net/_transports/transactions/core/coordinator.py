@@ -163,12 +163,23 @@ class CoordinatorCore:
         Raises :class:`TransactionRefused` if the commit has started, or the transaction already has
         ``config.max_operations`` operations.
         """
+        self._with_room(transaction_id).add(operation)
+
+    def check_read(self, transaction_id: TransactionId, actor: AddressableReference) -> None:
+        """Raise :class:`TransactionRefused` unless a transaction may read an actor now."""
+        if self._with_room(transaction_id).changes(actor):
+            raise TransactionRefused(
+                f"the transaction has an operation on {actor}, which a read would not see. Read each actor before "
+                "you change it, or decide in its apply()"
+            )
+
+    def _with_room(self, transaction_id: TransactionId) -> Transaction:
         transaction = self._known(transaction_id)
         if transaction.phase is not Phase.ACTIVE:
             raise TransactionRefused(f"the transaction {transaction_id} is already {transaction.phase.value}")
         if len(transaction.operations) >= self.config.max_operations:
             raise TransactionRefused(f"{transaction_id} has reached max_operations ({self.config.max_operations})")
-        transaction.add(operation)
+        return transaction
 
     def commit(self, transaction_id: TransactionId, now: float) -> CoordinatorEffects:
         """Start a transaction's prepare phase, as soon as earlier transactions on the same actors are decided.

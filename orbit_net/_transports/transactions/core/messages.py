@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, TypeVar, cast
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
-from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._base.strict_json import read_json, write_exact_keys, write_json
 from orbit_net._base.validation import Seconds, invalid_argument, seconds, settle
 from orbit_net._transports.common.model.frozen import builder, list_builder, quick_constructor, replacer
+from orbit_net._transports.transactions.core.texts import check_actor, check_name, encodable
 from orbit_net._transports.transactions.transaction_id import TransactionId, name_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference
@@ -141,7 +142,8 @@ class TransactionOperation:
         compensation_data: A JSON description of how to undo it after a commit; see :meth:`compensating`.
 
     Raises:
-        ConfigurationError: A name is empty, or the data is not JSON-serialisable.
+        ConfigurationError: A name is empty, has a lone surrogate or has over 1,000,000 characters. Or the data is not
+            JSON-serialisable, or has a key that is not a string.
     """
 
     operation_id: str
@@ -154,9 +156,11 @@ class TransactionOperation:
 
     def __post_init__(self) -> None:
         self._check()
-        data = json_of("TransactionOperation.operation_data", self.operation_data)
+        data = json_of("TransactionOperation.operation_data", self.operation_data, write_exact_keys)
         undo = self.compensation_data
-        self._read(data, None if undo is None else json_of("TransactionOperation.compensation_data", undo))
+        if undo is not None:
+            undo = json_of("TransactionOperation.compensation_data", undo, write_exact_keys)
+        self._read(data, undo)
 
     @classmethod
     def from_json(
@@ -173,7 +177,7 @@ class TransactionOperation:
         for name, value in fields:
             object.__setattr__(operation, name, value)
         cls._check(operation)
-        cls._read(operation, operation_data, compensation_data)
+        cls._read(operation, encodable(operation_data), encodable(compensation_data))
         return operation
 
     def _check(self) -> None:
@@ -181,10 +185,12 @@ class TransactionOperation:
             value = getattr(self, name)
             if not isinstance(value, str) or not value:
                 raise ConfigurationError(f"TransactionOperation.{name} is {value!r}; it must be a non-empty string")
+            check_name(name, value)
         if not isinstance(self.target_actor, AddressableReference):
             raise ConfigurationError(
                 f"TransactionOperation.target_actor is {self.target_actor!r}; it must be an AddressableReference"
             )
+        check_actor("target_actor", self.target_actor)
 
     def _read(self, data: str, undo: str | None) -> None:
         """Store the JSON text and its parsed form, which is a private copy equal to what participants see."""
@@ -207,10 +213,10 @@ class TransactionOperation:
         return TransactionOperation(operation_id, self.target_actor, given["action"], data)
 
 
-def json_of(field: str, value: Any) -> str:
+def json_of(field: str, value: Any, write: Callable[[Any], str] = write_json) -> str:
     """Return compact JSON. Raises :class:`ConfigurationError`, naming ``field``, if the value is not serialisable."""
     try:
-        return write_json(value)
+        return write(value)
     except (TypeError, ValueError) as error:
         raise invalid_argument(field, value, f"a JSON value: {error}") from None
 

@@ -1,12 +1,16 @@
-"""Applies a transaction's operations to an actor's state."""
+"""Applies a transaction's operations to an actor's state, and checks that the result can be stored as it is."""
 
 from __future__ import annotations
 
-import re
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.contracts import completed, is_written
-from orbit_net._base.strict_json import read_json
+from orbit_net._base.log.escape import quoted
+from orbit_net._base.public import set_module
+from orbit_net._base.strict_json import read_json, read_own_json
+from orbit_net._transports.transactions.core.messages import json_of
+from orbit_net._transports.transactions.core.records import REMOVED
 from orbit_net.errors import InvocationFailed
 
 if TYPE_CHECKING:
@@ -14,34 +18,36 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.transactions.behaviour import Behaviour
     from orbit_net._transports.transactions.core.messages import TransactionOperation
-
-_CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
-"""The JSON form of a key that is not a string. A state without such text needs no search."""
+    from orbit_net.model import AddressableReference
 
 
-def converted_key(state: Any, text: str) -> str | None:
-    """Return the ``repr`` of a key in ``state`` that has become a string in its JSON ``text``, or None."""
-    pending = [state] if _CONVERTED_KEY.search(text) else []
-    while pending:
-        value = pending.pop()
-        if isinstance(value, dict):
-            for key in value:
-                if not isinstance(key, str):
-                    return repr(key)
-            pending.extend(value.values())
-        elif isinstance(value, (list, tuple)):
-            pending.extend(value)
-    return None
+@set_module("orbit_net.transactions")
+class Removal(Enum):
+    """The type of :data:`REMOVE`, for the annotation of a participant's ``apply``."""
+
+    REMOVE = "remove"
 
 
-def state_after(behaviour: Behaviour, text: str, operations: Sequence[TransactionOperation]) -> Any:
-    """Return the state that ``operations`` make of the JSON ``text``. Raises whatever the behaviour raises.
+REMOVE: Final = Removal.REMOVE
+"""The result of a participant's ``apply`` that removes the actor's state. The actor then has its initial state."""
 
-    Raises :class:`InvocationFailed` if ``apply`` turns a state into None, which is what a forgotten ``return`` does.
+
+def initial_text(behaviour: Behaviour, actor: AddressableReference) -> str:
+    """Return an actor's initial state as JSON. Raises like :func:`text_after`."""
+    return _text_of(completed("initial()", behaviour.initial(actor)), behaviour, "initial")
+
+
+def text_after(
+    behaviour: Behaviour, actor: AddressableReference, text: str, operations: Sequence[TransactionOperation]
+) -> str:
+    """Return the JSON that ``operations`` make of the JSON ``text``, or REMOVED. Raises whatever the behaviour raises.
+
+    Raises :class:`InvocationFailed` for a state that JSON would change, and for one that has become None, which is what
+    a forgotten ``return`` does.
     """
     state = read_json(text)
     for operation in operations:
-        given = state
+        given = read_json(initial_text(behaviour, actor)) if state is REMOVE else state
         state = completed("apply()", behaviour.apply(given, operation))
         if state is not None:
             continue
@@ -51,6 +57,34 @@ def state_after(behaviour: Behaviour, text: str, operations: Sequence[Transactio
         if given is not None:
             raise InvocationFailed(
                 f"{name}.apply() returned None; it must return the state on every path, even if that is unchanged. "
-                "To clear the state, return an empty value such as {}"
+                "To remove the state, return orbit_net.transactions.REMOVE"
             )
-    return state
+    return REMOVED if state is REMOVE else _text_of(state, behaviour, "apply")
+
+
+def _text_of(state: Any, behaviour: Behaviour, method: str) -> str:
+    text = json_of("the state", state)
+    if type(state) is not int and (stored := read_own_json(text)) != state:
+        raise InvocationFailed(
+            f"{type(behaviour).__name__}.{method}() returned a state that would not come back from JSON as it is: "
+            f"{_difference('state', state, stored)}"
+        )
+    return text
+
+
+def _difference(place: str, given: Any, stored: Any) -> str:
+    """Describe the first place at which a value differs from its copy through JSON."""
+    parts: list[tuple[object, Any, Any]] = []
+    if isinstance(given, tuple):
+        return f"{place} is a tuple; use a list"
+    if isinstance(given, list):
+        parts = list(zip(range(len(given)), given, stored, strict=True))
+    if isinstance(given, dict):
+        for key, value in given.items():
+            if not isinstance(key, str) or key not in stored:
+                return f"{place} has the key {quoted(key)}; use strings as keys"
+            parts.append((key, value, stored[key]))
+    for key, value, copy in parts:
+        if copy != value:
+            return _difference(f"{place}[{quoted(key)}]", value, copy)
+    return f"{place} is a {type(given).__name__} that differs from its copy"

@@ -18,9 +18,9 @@ import heapq
 from collections import Counter
 from enum import Enum
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from orbit_net._base.contracts import completed
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.strict_json import read_json
 from orbit_net._transports.transactions.core.effects import Effects, Outgoing
@@ -33,11 +33,19 @@ from orbit_net._transports.transactions.core.messages import (
     TransactionState,
     TransactionVote,
     Vote,
-    json_of,
 )
-from orbit_net._transports.transactions.core.operations import state_after
+from orbit_net._transports.transactions.core.operations import initial_text, text_after
 from orbit_net._transports.transactions.core.read import StaleRead, asks_for_state, check_unchanged, is_read
-from orbit_net._transports.transactions.core.records import Applied, Kept, Known, Stored, Undone, Voted, VoteRecord
+from orbit_net._transports.transactions.core.records import (
+    Applied,
+    Kept,
+    Known,
+    Stored,
+    Undone,
+    Voted,
+    VoteRecord,
+    store_state,
+)
 from orbit_net._transports.transactions.core.refusals import OwnRefusal, no_vote
 from orbit_net._transports.transactions.transaction_id import SHARED_QUERY_INTERVAL, as_text, is_manual, is_shared
 from orbit_net.errors import InvocationFailed, TransactionRefused
@@ -106,6 +114,10 @@ _STATES: Final[Mapping[ParticipantState, StateKind]] = {
 }
 
 
+_STATE_SHARE: Final = 15 / 16
+"""The part of a message that a state may fill. The rest is for the actor's key and the transaction's ID."""
+
+
 class _Doubt:
     """An in-doubt transaction: its local actors, and when to query its coordinator next."""
 
@@ -130,7 +142,7 @@ class ParticipantCore:
         config: Timeouts and limits.
         behaviours: The logic of each actor type. Entries may be added later.
         failed: Called with an unexpected exception of a behaviour, which counts as a no vote. It may re-raise.
-        on_state: Called with each new state that a behaviour returns, and its JSON.
+        message_size: The limit of a message in bytes. A state may not grow beyond what one can carry.
     """
 
     def __init__(
@@ -139,13 +151,13 @@ class ParticipantCore:
         config: ParticipantConfig,
         behaviours: Mapping[str, Behaviour],
         failed: Callable[[AddressableReference, BaseException], None] | None = None,
-        on_state: Callable[[AddressableReference, Any, str], None] | None = None,
+        message_size: float = inf,
     ) -> None:
         self.node = node
         self.config = config
         self.behaviours = behaviours
         self._failed = failed or _only_exceptions
-        self._on_state = on_state
+        self._max_state = message_size * _STATE_SHARE
         self._states: dict[AddressableReference, str] = {}
         self._votes: dict[Name, str | None] = {}
         self._digests: BoundedDict[Name, Counter[int]] = BoundedDict(_DIGESTS)
@@ -200,11 +212,7 @@ class ParticipantCore:
         text = self._states.get(actor)
         if text is not None:
             return text
-        state = completed("initial()", self._behaviour(actor).initial(actor))
-        text = json_of("the state", state)
-        if self._on_state is not None:
-            self._on_state(actor, state, text)
-        return text
+        return initial_text(self._behaviour(actor), actor)
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
         """Return whether a transaction is unknown, prepared, committed, aborted or too old to tell at one actor."""
@@ -397,8 +405,7 @@ class ParticipantCore:
             changes = [operation for operation in operations if not is_read(operation)]
             if not changes:
                 return None
-            state = state_after(behaviour, text, changes)
-            text = json_of("the state", state)
+            after = text_after(behaviour, actor, text, changes)
         except StaleRead:
             raise
         except TransactionRefused as error:
@@ -408,9 +415,12 @@ class ParticipantCore:
             # Other exception messages may contain private data, so they stay in the local log.
             reason = f": {error}" if isinstance(error, InvocationFailed) else "; the cause is in the log of its node"
             raise TransactionRefused(f"{actor} failed{reason}") from error
-        if self._on_state is not None:
-            self._on_state(actor, state, text)
-        return text
+        if len(after) > self._max_state and len(after) > len(text):
+            raise TransactionRefused(
+                f"the state of {actor} would grow to {len(after):,} bytes, which no message could carry to a reader. "
+                "Split it among several actors, or raise max_message_size on all nodes"
+            )
+        return after
 
     def _behaviour(self, actor: AddressableReference) -> Behaviour:
         behaviour = self.behaviours.get(actor.addressable_type)
@@ -421,8 +431,7 @@ class ParticipantCore:
     def _apply(self, name: Name, now: float) -> ParticipantEffects:
         actor, transaction_id = name
         state = self._release(name, now)
-        if state is not None:
-            self._states[actor] = state
+        store_state(self._states, actor, state)
         lazy = self._history.apply(name)
         return Effects(records=(Applied(actor, transaction_id),), after=(_acknowledgement(name),), lazy=lazy)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.public import set_module
 
@@ -47,13 +47,25 @@ class Opened:
 DecisionRecord: TypeAlias = Decided | Finished | Failed | Opened
 
 
+REMOVED: Final = ""
+"""In place of the JSON of a prepared state: a commit removes the actor's state."""
+
+
 @dataclass(frozen=True, slots=True)
 class Voted:
-    """A participant's yes vote. ``state`` is the actor's state after a commit, or None for a read."""
+    """A participant's yes vote. ``state`` is the actor's state after a commit, REMOVED, or None for a read."""
 
     actor: AddressableReference
     transaction_id: TransactionId
     state: Any
+
+
+def store_state(states: dict[AddressableReference, str], actor: AddressableReference, prepared: str | None) -> None:
+    """Commit the ``state`` of a vote."""
+    if prepared == REMOVED:
+        states.pop(actor, None)
+    elif prepared is not None:
+        states[actor] = prepared
 
 
 @dataclass(frozen=True, slots=True)

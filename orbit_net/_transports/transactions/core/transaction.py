@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from orbit_net._base.log.escape import quoted
 from orbit_net._transports.transactions.core.effects import News, Outgoing
 from orbit_net._transports.transactions.core.messages import Abort, Commit, Prepare, StateKind, TransactionState
+from orbit_net._transports.transactions.core.read import is_read
 from orbit_net._transports.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
 
@@ -156,6 +157,13 @@ class Transaction:
             text = f"{both} are the same in a transaction"
             raise TransactionRefused(f"{text}, which compares actor keys as text: both are {str(name.key)!r}")
         self.operations[operation.operation_id] = operation
+
+    def changes(self, actor: AddressableReference) -> bool:
+        """Return whether an operation other than a read is for an actor, in any form of its key."""
+        given = self.participants.get(as_text(actor))
+        if given is None:
+            return False
+        return any(each.target_actor == given and not is_read(each) for each in self.operations.values())
 
     def agree(self, name: AddressableReference, state: str | None, home: NodeId | None) -> None:
         """Record a yes vote, with the state that was read and the voter's node, if known."""

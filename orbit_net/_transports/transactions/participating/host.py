@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 import anyio
@@ -31,13 +32,12 @@ from orbit_net._transports.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
-from orbit_net._transports.transactions.core.operations import converted_key
 from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core.refusals import no_vote
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
 from orbit_net._transports.transactions.participating.log_check import OTHER_LOG, LogCheck
-from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator
+from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator, messenger_of
 from orbit_net._transports.transactions.sending.manual import UNDECIDED
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
 from orbit_net._transports.transactions.storage.journal import check_log
@@ -210,8 +210,9 @@ class ParticipantHost(Openable):
             check_log(log, "a VoteLog, such as DiskVoteLog(folder)", (DiskLog, MemoryLog))
         self.config = config or ParticipantConfig()
         self._behaviours: dict[str, Behaviour] = {}
-        on_state = partial(_warn_of_converted_key, set())
-        self.core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed, on_state)
+        messenger = messenger_of(sender)
+        message_size = inf if messenger is None else messenger.pool.config.max_message_size
+        self.core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed, message_size)
         self._sender = sender
         self.log = MemoryVoteLog() if log is None else log
         self.driver: CoreDriver[VoteRecord] = CoreDriver(
@@ -595,18 +596,6 @@ def _check_done(message: TransactionMessage) -> None:
     assert isinstance(message, Acknowledge)
     if not message.success:
         raise TransactionRefused(message.error or "no reason given")
-
-
-def _warn_of_converted_key(warned: set[str], actor: AddressableReference, state: Any, text: str) -> None:
-    """Warn once per actor type. A no vote would break the programs that only write such keys."""
-    if actor.addressable_type not in warned and (key := converted_key(state, text)) is not None:
-        warned.add(actor.addressable_type)
-        _log.warning(
-            "a state of the actor type %r has the key %s, which JSON stores as a string. The next apply() will not "
-            "find that key, and may overwrite its value: use strings as keys",
-            actor.addressable_type,
-            key,
-        )
 
 
 def _behaviour_failed(actor: AddressableReference, error: BaseException) -> None:

@@ -106,7 +106,7 @@ class CoordinatorReplica(CoordinatorEngine):
         """Have :meth:`open` succeed while the log is unreachable. No transaction begins before the first slot."""
         self._may_open_in_outage = True
         self.before_begin = self._require_first_slot
-        self._wait_for_log = self._wait_for_first_slot
+        self.wait_for_log = self._wait_for_first_slot
 
     @property
     def _has_ever_claimed(self) -> bool:

@@ -20,6 +20,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.client.interceptors import contained
+from orbit_net._rpc.codec.codec import default_codec
 from orbit_net._rpc.deadline import detached
 from orbit_net._transports.transactions.convert import TargetConverter, TransactionMessageConverter
 from orbit_net._transports.transactions.core.messages import Abort, Commit, Prepare
@@ -32,7 +33,7 @@ from orbit_net._transports.transactions.transport import (
     after_retries,
     for_groups,
 )
-from orbit_net.errors import ConnectionLost, DecodeError, NetworkError, OrbitError, RpcError
+from orbit_net.errors import ConnectionLost, DecodeError, EncodeError, NetworkError, OrbitError, RpcError
 from orbit_net.proto.orbit.transactions import (
     BroadcastMessageResponse,
     ExchangeRequestProto,
@@ -168,7 +169,21 @@ class Exchange:
             commits, self._commits = self._commits[:_MAX_PER_FRAME], self._commits[_MAX_PER_FRAME:]
             requests = next_frame(self._requests, self.largest, _MAX_PER_FRAME)
             frame = ExchangeRequestsProto(sender_node_id=self._sender, requests=requests, commits=commits)
-            await stream.send_message(frame)
+            try:
+                await stream.send_message(frame)
+            except EncodeError:  # nothing was sent
+                frame.requests = list(filter(self._encodes, requests))
+                await stream.send_message(frame)
+
+    def _encodes(self, request: ExchangeRequestProto) -> bool:
+        """Return whether a request can be encoded, and fail it otherwise."""
+        try:
+            default_codec(_MAX_CHARACTERS).encode(request, ExchangeRequestProto)
+        except EncodeError as error:
+            if (pending_request := self._pending.pop(request.number, None)) is not None:
+                pending_request.fail(error)
+            return False
+        return True
 
     async def _receive(self, stream: ClientStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
         async for frame in stream:

@@ -30,6 +30,7 @@ from orbit_net._transports.transactions.core.messages import (
     new_votes,
 )
 from orbit_net._transports.transactions.core.refusals import as_refusal, mark_refusal, refusal_in
+from orbit_net._transports.transactions.core.texts import sendable
 from orbit_net._transports.transactions.sending.causes import NoParticipant, mark_cause
 from orbit_net._transports.transactions.transaction_id import all_as_text, as_text
 from orbit_net._transports.transactions.transport import Delivery, new_deliveries
@@ -56,9 +57,11 @@ def result_of(reply: TransactionMessage | None, *, is_inline: bool = True) -> Tr
     """Return the result for a target that has processed a message. It contains ``reply`` if ``is_inline``."""
     part = TransactionMessageConverter.to_proto(reply) if is_inline and reply is not None else None
     if isinstance(reply, Acknowledge) and not reply.success:  # Orbit-RS reads only the success flag
-        return TransactionMessageResponse(error_message=reply.error or "refused", reply=part, cause=Cause.REFUSED)
+        return TransactionMessageResponse(
+            error_message=sendable(reply.error or "refused"), reply=part, cause=Cause.REFUSED
+        )
     if part is not None and isinstance(reply, Vote) and (refusal := refusal_in(reply.vote)):
-        return TransactionMessageResponse(success=True, error_message=refusal, reply=part)
+        return TransactionMessageResponse(success=True, error_message=sendable(refusal), reply=part)
     return TransactionMessageResponse(success=True, reply=part)
 
 
@@ -72,7 +75,7 @@ def refusal_result(identity: TransactionId, error: OwnRefusal) -> TransactionMes
 def error_result(error: OrbitError, *, retryable: bool) -> TransactionMessageResponse:
     """Return the result for an error whose text is safe to send."""
     cause = Cause.NO_PARTICIPANT if isinstance(error, NoParticipant) else Cause.REFUSED
-    return TransactionMessageResponse(error_message=str(error) or "refused", retryable=retryable, cause=cause)
+    return TransactionMessageResponse(error_message=sendable(str(error) or "refused"), retryable=retryable, cause=cause)
 
 
 def exception_result(actor: AddressableReference, *, retryable: bool) -> TransactionMessageResponse:

@@ -43,6 +43,9 @@ if TYPE_CHECKING:
 _PIECE: Final = 64
 """Checkpoint records encoded per chunk. Encoding holds the GIL, so this bounds event loop stalls to about 0.3 ms."""
 
+_LEAST_REMOVED: Final = 5_000
+"""Removed states that justify a checkpoint, which also writes the history of as many commits."""
+
 _DECISIONS_LOST: Final = (
     "Do not restore an older copy, which could reverse commit decisions: move the directory away and start with a new "
     "one. Participants that are in doubt will log a warning; finish their transactions with participants.resolve(), "
@@ -108,6 +111,27 @@ class _Decisions(MemoryLog):
 
     def _replay_opening(self, times: int) -> None:
         self._opened = times
+
+
+class _Votes(MemoryVoteLog):
+    """The contents of a vote log on disk, which count the states that its files still hold after their removal."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._most_states = 0
+
+    def write(self, records: Sequence[KeptRecord]) -> None:
+        super().write(records)
+        self._most_states = max(self._most_states, len(self._states))
+
+    def records(self) -> Iterator[KeptRecord]:
+        self._most_states = len(self._states)
+        return super().records()
+
+    @property
+    def has_shrunk(self) -> bool:
+        """Whether most states have been removed since the last checkpoint, so that another one is cheap."""
+        return self._most_states >= 2 * len(self._states) + _LEAST_REMOVED
 
 
 class _DiskRecords:
@@ -289,8 +313,13 @@ class DiskVoteLog(_DiskRecords):
     """
 
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
-        self._votes = MemoryVoteLog()
+        self._votes = _Votes()
         super().__init__(self._votes, directory, _VOTES, files, random)
+
+    @property
+    def checkpoint_due(self) -> bool:
+        """Whether the log is several times larger than its contents, because it has grown or they have shrunk."""
+        return self._log.checkpoint_due or self._votes.has_shrunk
 
     def load(self) -> Stored:
         """Open the participants' log, creating its directory if needed, and return its votes and actor states.

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._transports.transactions.core.records import (
+    REMOVED,
     Applied,
     Decided,
     Failed,
@@ -44,6 +45,7 @@ _RECORDS: Final[Mapping[str, Callable[..., AnyRecord]]] = {
     "failed": lambda identity, reason: Failed(_identity(identity), reason),
     "opened": Opened,
     "voted": lambda actor, identity, state: Voted(actor_from_json(*actor), _identity(identity), state),
+    "removing-1": lambda actor, identity: Voted(actor_from_json(*actor), _identity(identity), REMOVED),
     "applied": lambda actor, identity: Applied(actor_from_json(*actor), _identity(identity)),
     "undone": lambda actor, identity: Undone(actor_from_json(*actor), _identity(identity)),
     "pruned": lambda coordinator, log_id, horizon: Pruned(NodeId.parse(coordinator), log_id, horizon),
@@ -54,6 +56,8 @@ _RECORDS: Final[Mapping[str, Callable[..., AnyRecord]]] = {
 
 def encode_record(record: AnyRecord) -> bytes:
     """Encode a record as one line of JSON."""
+    if type(record) is Voted and record.state == REMOVED:  # 0.12.0 refuses this kind, but would store an empty state
+        return write_json(["removing-1", *_fields(record)[:-1]]).encode()
     return write_json([type(record).__name__.lower(), *_fields(record)]).encode()
 
 

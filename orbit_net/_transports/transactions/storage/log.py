@@ -19,6 +19,7 @@ from orbit_net._transports.transactions.core.records import (
     StoredDecisions,
     Undone,
     Voted,
+    store_state,
 )
 
 if TYPE_CHECKING:
@@ -184,9 +185,7 @@ class MemoryVoteLog:
                 self._votes[actor, identity] = record
             case Applied(actor, identity):
                 # One record covers all of these changes, so they are atomic on disk too.
-                state = self._votes.pop((actor, identity)).state
-                if state is not None:
-                    self._states[actor] = state
+                store_state(self._states, actor, self._votes.pop((actor, identity)).state)
                 self._applied[actor, identity] = None
             case Undone(actor, identity):
                 self._votes.pop((actor, identity), None)

@@ -102,17 +102,19 @@ class Clients:
     async def _attempt(self, member, plan, within=None):
         """Retry a transaction, checking the outcome of each attempt."""
         identity, within = None, within or self._random.choice([0.001, 1.0, 5.0])
+
+        async def work(transaction):
+            nonlocal identity
+            if identity is not None:
+                self._given_up(identity)
+            identity = transaction.id
+            await plan(transaction)
+            return transaction
+
         try:
-            async for attempt in member.coordinator.attempts(within=within):
-                identity = None
-                async with attempt as transaction:
-                    identity = transaction.id
-                    await plan(transaction)
-                if transaction.state is None:
-                    self._given_up(identity)
-                else:
-                    self._ledger.committed(identity, transaction.state)
-                    self.committed += 1
+            transaction = await member.coordinator.transact(work, within=within)
+            self._ledger.committed(identity, transaction.state)
+            self.committed += 1
         except TransactionInDoubt:
             if member.host.up and member.serving and not member.decisions.was_slow:
                 raise InvariantViolation(f"{member.host.name} does not know how {identity} ends") from None

@@ -97,15 +97,18 @@ async def test_call_for_a_database_that_is_down_skips_its_repeated_attempts(bank
     monkeypatch.setattr(Counter, "apply", lambda self, state, operation: votes.append(state) or state + 1)
     async with nodes(bank.url, shops=1) as [_, shop]:
         bank.server.kill()
-        attempts = shop.coordinator.attempts(within=HANG)
-        async for attempt in attempts:
-            if attempts.number == 6:
+        attempts = []
+
+        async def work(transaction):
+            attempts.append(transaction)
+            if len(attempts) == 6:
                 assert len(votes) == 1
                 await anyio.to_thread.run_sync(bank.server.start)
-            async with attempt as transaction:
-                await transaction.add_operation(VISITS, "change", 1)
-                await transaction.add_operation(ANN, "change", 1)
-        assert (attempts.number, len(votes)) == (6, 2)
+            await transaction.add_operation(VISITS, "change", 1)
+            await transaction.add_operation(ANN, "change", 1)
+
+        await shop.coordinator.transact(work, within=HANG)
+        assert (len(attempts), len(votes)) == (6, 2)
         assert await bank.balances() == {"ann": 101, "bob": 100}
 
 

@@ -210,10 +210,12 @@ async def main(name, url, *ports):
         await server.listen(f"127.0.0.1:{ports[name]}")
         print("ready", flush=True)
         while await anyio.to_thread.run_sync(sys.stdin.readline):
-            async for attempt in node.coordinator.attempts():  # the kill may precede the response with the vote
-                async with attempt as transaction:
-                    for side, key, amount in (("shop", "ann", -1), ("bank", "bob", 1), ("shop", "slow", 0)):
-                        await transaction.add_operation(AddressableReference(side, StringKey(key)), "change", amount)
+
+            async def work(transaction):
+                for side, key, amount in (("shop", "ann", -1), ("bank", "bob", 1), ("shop", "slow", 0)):
+                    await transaction.add_operation(AddressableReference(side, StringKey(key)), "change", amount)
+
+            await node.coordinator.transact(work)  # the kill may precede the response with the vote
             print("committed", flush=True)
 
 anyio.run(main, *sys.argv[1:])

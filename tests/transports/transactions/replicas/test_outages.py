@@ -28,10 +28,7 @@ async def health(node):
 
 
 async def transfer_with_retries(node):
-    async for attempt in node.coordinator.attempts(within=HANG):
-        async with attempt as transaction:
-            await transaction.add_operation(CHECKING, "add", -1)
-            await transaction.add_operation(SAVINGS, "add", 1)
+    await node.coordinator.transact([(CHECKING, "add", -1), (SAVINGS, "add", 1)], within=HANG)
 
 
 def warnings_in(caplog):
