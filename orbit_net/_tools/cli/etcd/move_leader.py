@@ -12,6 +12,7 @@ from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import RpcError
 from orbit_net.proto.etcdserverpb import MoveLeaderRequest, MoveLeaderResponse
 from orbit_net.proto.etcdserverpb.services import MaintenanceStub
+from orbit_net.status import Status
 
 
 def run(
@@ -44,7 +45,7 @@ async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[
             try:
                 answer = await MaintenanceStub(leading, **connection.for_calls()).move_leader(request)
             except RpcError as error:
-                if leading is channel or "directory.protected" not in (error.message or ""):
+                if leading is channel or error.status is not Status.PERMISSION_DENIED:
                     raise
                 # TARGET may be the node on this machine. Unlike etcd, it forwards the request to the leader.
                 answer = await MaintenanceStub(channel, **connection.for_calls()).move_leader(request)

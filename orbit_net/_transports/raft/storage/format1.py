@@ -12,7 +12,7 @@ import struct
 import zlib
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._base.strict_json import TOO_DEEP, read_json
+from orbit_net._base.strict_json import TooDeepError, read_json
 from orbit_net._transports.common.wal.directory import NUMBERED, LogDirectory
 from orbit_net._transports.common.wal.folders import RAFT, decoding, names_in
 from orbit_net._transports.raft.core.membership import Membership
@@ -141,13 +141,13 @@ def _check_command(entry: Entry, folder: Path) -> None:
     """Refuse a command that format 1 applied and that this version would skip because it is nested too deeply."""
     try:
         read_json(entry.command, allow_nan=True)
-    except ValueError as error:
-        if str(error) != TOO_DEEP:
-            return  # it is not JSON, so it never had an effect
+    except TooDeepError as error:
         raise StorageError(
             f"cannot migrate {folder} from format 1: the command of entry {entry.index} cannot be read "
             f"({error}). Nothing was changed. With the old release, replace the value and run until the next snapshot"
         ) from error
+    except ValueError:
+        pass  # it is not JSON, so it never had an effect
 
 
 def _damaged(path: Path, reason: str) -> StorageCorrupted:
