@@ -1,7 +1,7 @@
 """Raft: replicated state machines that survive the loss of a minority of their nodes.
 
-:class:`RaftCore` is the algorithm, without I/O and without a clock; :class:`RaftConsensus` runs it with a
-:class:`Storage` and a :class:`RaftTransport`.
+:class:`RaftConsensus` runs the algorithm with a :class:`Storage` and a :class:`RaftTransport`. :class:`RaftMember` runs
+that over gRPC, with readiness and a hand-over of the leadership.
 """
 
 from typing import TYPE_CHECKING
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.consensus import RaftConsensus
     from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict
     from orbit_net._transports.raft.key_value.store import KeyValueStore, ReplicatedKeyValue
+    from orbit_net._transports.raft.member.member import RaftMember
     from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
     from orbit_net._transports.raft.service import RaftService, start_raft_server
     from orbit_net._transports.raft.state_machine import IncrementalStateMachine, RaftEventHandler, StateMachine
@@ -54,6 +55,7 @@ else:
         {
             "orbit_net._transports.raft.consensus": ["RaftConsensus"],
             "orbit_net._transports.raft.key_value.copy_on_write": ["CopyOnWriteDict"],
+            "orbit_net._transports.raft.member.member": ["RaftMember"],
             "orbit_net._transports.raft.sending.grpc_transport": ["GrpcRaftTransport"],
             "orbit_net._transports.raft.key_value.store": ["KeyValueStore", "ReplicatedKeyValue"],
             "orbit_net._transports.raft.service": ["RaftService", "start_raft_server"],
@@ -91,6 +93,7 @@ __all__ = [
     "RaftConfig",
     "RaftConsensus",
     "RaftEventHandler",
+    "RaftMember",
     "RaftService",
     "RaftTransport",
     "ReadState",

@@ -8,7 +8,7 @@ import pytest
 from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError, NotLeader
 from orbit_net.model import NodeId
-from orbit_net.raft import RaftConfig, ReplicatedKeyValue
+from orbit_net.raft import DurableStorage, KeyValueStore, RaftConfig, RaftMember, ReplicatedKeyValue
 from support.embedded_nodes import host, is_ready, logged, member, peers_named, running
 from support.settle import until
 
@@ -33,7 +33,7 @@ async def test_any_member_writes_and_reads(tmp_path):
 
 async def test_lone_node_starts_its_election_without_a_timeout(tmp_path, monkeypatch):
     config = RaftConfig(forward=True, election_timeout=(3600, 3601))
-    monkeypatch.setattr("orbit_net._node.group._CONFIG", config)
+    monkeypatch.setattr("orbit_net._node.group.CONFIG", config)
     for term in (1, 2):
         async with group(peers_named("a"), tmp_path) as [node]:
             assert node.raft.get_current_term() == term
@@ -166,7 +166,7 @@ async def test_leader_keeps_its_term_while_it_stops_if_the_others_are_no_majorit
 
 
 async def test_removed_node_is_not_ready_and_its_error_says_why(tmp_path, monkeypatch):
-    monkeypatch.setattr("orbit_net._node.group._LEADERLESS", 10**9)
+    monkeypatch.setattr("orbit_net._transports.raft.member.duties._ELECTIONS", 10**9)
     async with group(peers_named("a", "b", "c"), tmp_path) as nodes:
         leader, removed, _ = sorted(nodes, key=lambda node: not node.raft.is_leader())
         await leader.raft.remove_node(removed.raft.node_id)
@@ -187,4 +187,17 @@ async def test_survivor_is_forced_to_be_a_new_group_and_grows_again(tmp_path):
     async with group(peers, tmp_path, "b") as [survivor], member("a", peers, tmp_path) as new:
         await survivor.raft.add_node(NodeId("a"), peers["a"])
         await new.wait_ready()
+        assert await values(new).get("colour") == "green"
+
+
+async def test_forcing_a_new_group_gives_the_log_to_the_configured_name(tmp_path):
+    storage = DurableStorage(tmp_path / "b" / "raft")
+    async with RaftMember(
+        NodeId("a"), {NodeId("a"): "127.0.0.1:50051"}, state_machine=KeyValueStore(), storage=storage
+    ) as old:
+        await values(old).put("colour", "green")
+    (tmp_path / "b.toml").write_text(f"[node]\nname = 'b'\ndata = '{tmp_path / 'b'}'\n", "utf-8")
+    command = ["members", "force-new-cluster", "--config", str(tmp_path / "b.toml")]
+    assert await anyio.to_thread.run_sync(main, command) == 0
+    async with group(peers_named("b"), tmp_path) as [new]:
         assert await values(new).get("colour") == "green"

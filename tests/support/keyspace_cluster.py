@@ -9,7 +9,7 @@ from orbit_net.client import Channel
 from orbit_net.directory import EtcdClient
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId
-from orbit_net.raft import RaftConfig, RaftConsensus
+from orbit_net.raft import MemoryStorage, RaftConfig, RaftConsensus
 from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
 from support.raftmembers import stand
@@ -75,6 +75,7 @@ class KeyspaceCluster:
         """Start one more node."""
         enter, keyspace = self._stack.enter_async_context, Keyspace()
         voters = [NodeId(member) for member in members]
+        storage = MemoryStorage() if storage is None else storage
         consensus = await enter(
             RaftConsensus(NodeId(name), voters, config, state_machine=keyspace, storage=storage, security=security)
         )
@@ -94,7 +95,7 @@ class KeyspaceCluster:
     def own_client(self, name, *, direct=True):
         """Return the client that a node has of its key space; without ``direct``, one that only uses endpoints."""
         endpoints = LocalFirst([f"{name}:1", *(f"{other}:1" for other in self.nodes if other != name)])
-        endpoints.member = self.nodes[name].etcd._route if direct else None
+        endpoints.member = self.nodes[name].etcd._host.route if direct else None
 
         async def connect(target):
             self.own_connects.append(target)

@@ -99,6 +99,53 @@ class KeyspaceServer(Openable):
         random: Random | None = None,
         transport: TransportConfig | None = None,
     ) -> None:
+        self._host = KeyspaceHost(
+            consensus,
+            keyspace,
+            addresses=addresses,
+            config=config,
+            tls=tls,
+            connector=connector,
+            random=random,
+            transport=transport,
+        )
+        self.services: list[Service] = self._host.services
+        """``KV``, ``Watch``, ``Lease``, ``Maintenance`` and ``Cluster`` of ``etcdserverpb``."""
+
+    async def open(self) -> Self:
+        """Start lease expiry and automatic compaction, which run while this node is the leader."""
+        self._bind_loop()
+        await self._host.open()
+        return self
+
+    async def aclose(self) -> None:
+        """Stop the background tasks. The Raft node keeps applying committed commands."""
+        self._check_loop("a key space server")
+        await self._host.aclose()
+
+    def update_node_address(self, node_id: NodeId, address: str) -> None:
+        """Set the address at which a member serves the etcd API, for request forwarding and the member list."""
+        self._host.update_node_address(node_id, address)
+
+    def __repr__(self) -> str:
+        return repr(self._host)
+
+
+class KeyspaceHost:
+    """The implementation of :class:`KeyspaceServer`, which an ``OrbitNode`` uses directly."""
+
+    def __init__(
+        self,
+        consensus: RaftConsensus,
+        keyspace: Keyspace,
+        *,
+        addresses: Mapping[NodeId, str],
+        config: KeyspaceConfig | None = None,
+        tls: TlsConfig | None = None,
+        connector: Callable[[str], Awaitable[ByteStream]] | None = None,
+        random: Random | None = None,
+        transport: TransportConfig | None = None,
+    ) -> None:
         raft = node_of(consensus)
         instance("config", config, KeyspaceConfig)
         instance("transport", transport, TransportConfig)
@@ -118,10 +165,10 @@ class KeyspaceServer(Openable):
         self._members = MemberList(raft, addresses, "http" if tls is None else "https")
         notices = CommitNotices(raft, self._members)
         factory = ChannelFactory(settings=settings, tls=tls, connector=connector, interceptors=[notices.receive])
-        self._route = LeaderRoute(raft, keyspace, self._members, factory, notices)
-        guard, members, route = Guard(raft), self._members, self._route
-        self._guard = guard
-        self._cluster = ClusterService(guard, raft, keyspace, route, members)
+        self.route = LeaderRoute(raft, keyspace, self._members, factory, notices)
+        guard, members, route = Guard(raft), self._members, self.route
+        self.guard = guard
+        self.cluster = ClusterService(guard, raft, keyspace, route, members)
         self.services: list[Service] = [
             KeyValueService(guard, keyspace, route, members, config.max_size),
             WatchService(guard, keyspace, self._watches, members, route, self._leader_watch, config.progress_interval),
@@ -129,29 +176,26 @@ class KeyspaceServer(Openable):
                 guard, keyspace, route, members, self._lessor, least=config.least_lease, random=random or Random()
             ),
             MaintenanceService(guard, raft, keyspace, route, members, max_size=config.max_size),
-            self._cluster,
+            self.cluster,
         ]
         """``KV``, ``Watch``, ``Lease``, ``Maintenance`` and ``Cluster`` of ``etcdserverpb``."""
 
-    async def open(self) -> Self:
+    async def open(self) -> None:
         """Start lease expiry and automatic compaction, which run while this node is the leader."""
-        self._bind_loop()
         self._tasks.check_new()
         with opening("a KeyspaceServer"):
-            await self._route.open()
+            await self.route.open()
             await self._tasks.open()
         self._keyspace.subscribe(self)
         self._leader_watch.start()
         self._tasks.start_soon(self._lessor.run)
         self._tasks.start_soon(self._retention.run)
-        return self
 
     async def aclose(self) -> None:
         """Stop the background tasks. The Raft node keeps applying committed commands."""
-        self._check_loop("a key space server")
         self._leader_watch.stop()
         self._keyspace.unsubscribe(self)
-        await close_in_turn(self._tasks.aclose, self._route.aclose)
+        await close_in_turn(self._tasks.aclose, self.route.aclose)
 
     def update_node_address(self, node_id: NodeId, address: str) -> None:
         """Set the address at which a member serves the etcd API, for request forwarding and the member list."""

@@ -50,21 +50,21 @@ class RaftConsensus(Openable):
 
     Args:
         node_id: This node's ID.
-        cluster_nodes: The initial voters, identical on each of them. The members in ``storage`` overrule it, with
-            a warning unless membership changes explain the difference. Leave it empty to join an existing cluster
-            through :meth:`add_node` on the leader, and after a lost disk: an empty node that lists only itself founds
-            a new cluster.
+        cluster_nodes: The initial voters, identical on each of them. They found the cluster once all have responded
+            with empty logs. The members in ``storage`` overrule it, with a warning unless membership changes explain
+            the difference. Leave it empty to join an existing cluster through :meth:`add_node` on the leader.
         config: Timeouts and limits.
-        state_machine: Receives the committed commands.
-        storage: Persists the log and votes. The default keeps them in memory, and warns at the first command that
-            they will not survive a restart. Pass a :class:`MemoryStorage` if that is intended.
+        state_machine: Receives the committed commands. Without one, the node is for elections: it refuses to propose a
+            :class:`UserCommand`, and stops at another member's.
+        storage: Persists the log and votes. Required with a ``state_machine``; a :class:`MemoryStorage` keeps them in
+            memory.
         handlers: Notified of leader and term changes.
         random: Source of the election timeout jitter.
         security: Mutual authentication of the nodes. The transport and the server use it too.
 
     Raises:
-        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, or the storage cannot work, for
-            example because ``persist`` is ``async def``.
+        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, or the storage is missing or cannot
+            work, for example because ``persist`` is ``async def``.
 
     Example::
 
@@ -161,7 +161,8 @@ class RaftConsensus(Openable):
         changes of members and leadership transfers raise :class:`ConfigurationError`.
 
         Raises :class:`StorageError`, or :class:`ConfigurationError` if ``transport`` lacks a method of
-        :class:`RaftTransport` or a new group has strings for its IDs. In all cases nothing has been started.
+        :class:`RaftTransport`, the log is another node's, or a new group has strings for its IDs. In all cases nothing
+        has been started.
         """
         await self._node.start(transport)
 
@@ -286,7 +287,8 @@ class RaftConsensus(Openable):
             NotLeader: This node is not the leader.
             ProposalDropped: The node is already a voter, or it persists no log and stays a learner.
             OutcomeUnknown: A step timed out. The node may be a learner; call this again to promote it.
-            ConfigurationError: The transport rejects the address.
+            ConfigurationError: The transport rejects the address. Or this node has a durable log and only itself in
+                ``cluster_nodes``, so it would found a second cluster after a lost disk: restart it with ``[]``.
         """
         return await self._node.add_node(node_id, address, learner=learner, timeout=timeout)
 

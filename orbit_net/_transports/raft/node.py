@@ -6,7 +6,6 @@ service, the key space and the cluster nodes use it directly.
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -27,7 +26,7 @@ from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
 from orbit_net._transports.raft.applying.applier import restore_at_start
 from orbit_net._transports.raft.applying.waiters import Applied, Conditions
-from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, encode_command
+from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, UserCommand, encode_command
 from orbit_net._transports.raft.core.cluster_id import with_latest_id
 from orbit_net._transports.raft.core.log import EntryId, RaftLog
 from orbit_net._transports.raft.core.membership import Membership
@@ -48,7 +47,7 @@ from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
 from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._transports.raft.snapshots.intake import SnapshotIntake
-from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental, why_unusable
+from orbit_net._transports.raft.state_machine import NO_STATE_MACHINE, NoStateMachine, is_incremental, why_unusable
 from orbit_net._transports.raft.storage.contract import persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
@@ -69,11 +68,9 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.forwarding.intake import Reply
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
     from orbit_net._transports.raft.state_machine import AnyStateMachine, RaftEventHandler
-    from orbit_net._transports.raft.storage.memory import Storage
+    from orbit_net._transports.raft.storage.memory import Recovered, Storage
     from orbit_net._transports.raft.transport import MessageTransport, RaftTransport, UnaryTransport
     from orbit_net.security import ClusterSecurity
-
-_log: Final = logging.getLogger("orbit_net.raft")
 
 _GAP_ADVICE: Final = (
     "To recover it from the other nodes, start this node with an empty storage and cluster_nodes=[]. "
@@ -89,43 +86,41 @@ def recover(
     *,
     config: CoreConfig,
     random: Random,
-    founders: frozenset[str] = frozenset(),
     objection: str | None = None,
 ) -> tuple[RaftCore, Iterable[bytes] | None]:
     """Load ``storage``, and return the core and the data to restore ``machine`` from, if there is a snapshot. Blocks.
 
-    ``first`` is the initial membership, used only if the storage has none. With ``founders``, whose votes the first
-    leader needs, it is used until the log has an entry. Raises :class:`StorageError`, or
-    :class:`ConfigurationError` if there is an ``objection`` to ``first`` and the storage is empty.
+    ``first`` is the initial membership, which counts until the log has an entry. Raises :class:`StorageError`, or
+    :class:`ConfigurationError` if the log is another node's, or is new and there is an ``objection`` to ``first``.
     """
     stored = storage.load()
     check_no_gap(stored, where=storage, advice=_GAP_ADVICE)
     snapshot, hard_state = stored.snapshot, stored.hard_state
+    has_entries = bool(snapshot.index or stored.entries)
     if stored.empty and objection is not None:
         raise ConfigurationError(objection)
+    if (check_owner := getattr(storage, "check_owner", None)) is not None:
+        check_owner(node, is_empty=not has_entries, is_member=node in _latest_membership(stored).members)
     if stored.empty:
         # The node may be an existing member that has lost its disk. The other members' responses will show.
         hard_state = HardState(newcomer=True)
-    if stored.empty and first.voters:
-        # Store the initial membership in an empty snapshot, so that a later change of the argument has no effect.
+    if first.voters and not has_entries and snapshot.membership != first:
+        # An empty snapshot stores the initial membership. A wrong list, which has founded nothing, is replaced.
         snapshot = Snapshot(membership=first)
-        persist(storage, hard_state, snapshot, ())
-    elif first.voters and not (snapshot.membership.members or snapshot.index or stored.entries):
-        # A crash has interrupted that write after the hard state.
-        snapshot = Snapshot(membership=first)
-        persist(storage, None, snapshot, ())
-    elif founders and snapshot.membership != first and not (snapshot.index or stored.entries):
-        # A wrong name has kept the cluster from being founded, and was corrected.
-        snapshot = Snapshot(membership=first)
-        persist(storage, None, snapshot, ())
+        persist(storage, hard_state if stored.empty else None, snapshot, ())
     data = None
     if snapshot.index:
         # What is needed in one piece is read here, off the event loop.
         data = snapshot.data if is_incremental(machine) else [b"".join(snapshot.data)]
     log = RaftLog(*with_latest_id(snapshot, stored.entries), log_id=stored.log_id)
-    core = RaftCore(node, log, hard_state, config=config, random=random)
-    core.bootstrap.founders = founders
-    return core, data
+    return RaftCore(node, log, hard_state, config=config, random=random), data
+
+
+def _latest_membership(stored: Recovered) -> Membership:
+    for entry in reversed(stored.entries):
+        if entry.membership is not None:
+            return entry.membership
+    return stored.snapshot.membership
 
 
 def _plain_names(voters: frozenset[str], transport: object) -> str | None:
@@ -159,6 +154,10 @@ def _message_transport(transport: UnaryTransport) -> MessageTransport:
     return cast("MessageTransport", transport)
 
 
+class LoneFounder(ConfigurationError):
+    """A node that lists only itself was asked to add a member."""
+
+
 class Position(NamedTuple):
     """A node's own progress in Raft.
 
@@ -183,7 +182,8 @@ class RaftNode:
     Attributes:
         driver: None until the node has started, as is ``transport``.
         checks_members: Whether ``cluster_nodes`` is compared with the stored members. Clear it before the start.
-        founders: The nodes whose votes a new cluster needs, instead of a majority. Set it before the start.
+        witnesses: For a node that lists no other voter: the peers that the caller queries before this node may found
+            a group. Set it before the start, and clear ``core.bootstrap.is_held`` once they have all responded.
         leader_listeners: Called when the leader may have changed. They must not block or raise.
         replies: Routes responses to the incoming calls that carried the requests.
     """
@@ -200,6 +200,11 @@ class RaftNode:
         random: Random,
         security: ClusterSecurity | None,
     ) -> None:
+        if state_machine is not None and storage is None:
+            raise ConfigurationError(
+                "a Raft node with a state machine needs storage=, or acknowledged writes are lost at a restart: pass "
+                "storage=DurableStorage(folder), or storage=MemoryStorage() if that is intended"
+            )
         self.node_id = node_id
         self.config = config
         self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
@@ -211,11 +216,11 @@ class RaftNode:
         self.driver: Driver | None = None
         self.transport: MessageTransport | None = None
         self.checks_members = True
-        self.founders: frozenset[str] = frozenset()
+        self.witnesses: Collection[NodeId] | None = None
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self.leader_listeners = self._notifications.listeners
         self._cannot_apply = None if state_machine is None else why_unusable(state_machine)
-        self._has_default_storage = storage is None
+        self._lacks_machine = state_machine is None
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._random = random
         self._has_only_calls = False
@@ -263,6 +268,7 @@ class RaftNode:
         if self._has_only_calls:
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
         core = await self._recover(config, _plain_names(self._first.voters, transport))
+        core.bootstrap.is_held = self.witnesses is not None
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self.driver = Driver(
             core, self.storage, self.state_machine, self.config, send=router.send, changed=self._on_turn
@@ -275,8 +281,6 @@ class RaftNode:
         if self._has_only_calls:
             core.cluster_id.may_generate = False
             self.driver.keep_whole_log()
-        if self._has_default_storage:
-            self.driver.before_first_command(self._warn_of_default_storage)
         listed = self._first.voters
         if self.checks_members and listed and listed != core.log.membership.voters:
             self._member_check = MemberCheck(listed, core, transport, self._tasks)
@@ -298,7 +302,6 @@ class RaftNode:
             machine,
             config=config,
             random=self._random,
-            founders=self.founders,
             objection=objection,
         )
         if type(storage) is MemoryStorage:  # a subclass may block
@@ -310,13 +313,6 @@ class RaftNode:
         if data is not None:
             await restore_at_start(machine, data)
         return core
-
-    def _warn_of_default_storage(self) -> None:
-        _log.warning(
-            "%s keeps its Raft log in memory, so acknowledged writes are lost if a majority restarts: pass "
-            "storage=DurableStorage(folder), or storage=MemoryStorage() if that is intended",
-            self.node_id,
-        )
 
     async def _run(self, driver: Driver) -> None:
         def max_stall() -> float:
@@ -361,6 +357,8 @@ class RaftNode:
             if self._cannot_apply is not None:
                 raise ConfigurationError(self._cannot_apply)
             driver = self._here()
+            if self._lacks_machine and isinstance(command, UserCommand):
+                raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
             if forward and self._forwarder is not None:
                 return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
             return Applied(
@@ -500,8 +498,12 @@ class RaftNode:
         if missing := self._router.without_address(voters):
             return f"the transport has no address for {', '.join(missing)}; {ADDRESS_REMEDY}"
         low, high = self.config.election_timeout
+        names = ", ".join(sorted(voters))
+        needed = f"a majority of {names} has started"
+        if not self.started().core.log.last_index:
+            needed = f"all of {names} have started, as a new group needs every voter"
         return (
-            f"check that a majority of {', '.join(sorted(voters))} has started, and that each serves its RaftService "
+            f"check that {needed}, and that each serves its RaftService "
             f"at the address that the others have for it. An election starts after {low:g} to {high:g} seconds "
             "(election_timeout)"
         )
@@ -530,6 +532,8 @@ class RaftNode:
         driver = self.running()
         assert self._router is not None
         self._router.check_address(address)
+        if driver.is_leader and name not in driver.core.log.membership.members:
+            self._check_may_grow(node_id)
 
         def learner_step(now: Membership) -> Membership:
             if name in now.voters:
@@ -548,6 +552,20 @@ class RaftNode:
             lambda now: now.with_voter(name, address),
             NodeJoin(node_id, address),
             timeout,
+        )
+
+    def _check_may_grow(self, new: NodeId) -> None:
+        """Refuse to grow a group beside which this node, with the same arguments and no log, would found a second."""
+        if self._first.voters != {str(self.node_id)} or isinstance(self.storage, MemoryStorage):
+            return
+        if self.witnesses is not None and new in self.witnesses:
+            return
+        remedy = "Add it to peers"
+        if self.checks_members:
+            remedy = "List all voters in cluster_nodes (voters= of a RaftMember), or none"
+        raise LoneFounder(
+            f"cannot add {new}: {self.node_id} lists only itself, so after a lost disk it would found a second group. "
+            f"{remedy}, and restart {self.node_id.key} first"
         )
 
     async def _wait_for_learner(self, driver: Driver, name: str, address: str, timeout: Timeout) -> None:

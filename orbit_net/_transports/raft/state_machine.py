@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, ru
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.public import set_module
 from orbit_net._transports.raft.commands import UserCommand
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from orbit_net.model import NodeId
 
 _log: Final = logging.getLogger("orbit_net.raft")
+
+NO_STATE_MACHINE: Final = "this Raft node has no state machine, so it cannot %s: pass state_machine= on every member"
 
 
 @set_module("orbit_net.raft")
@@ -122,31 +124,24 @@ def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:
 
 
 class NoStateMachine:
-    """An empty state machine, for a cluster that needs only leader election. It warns once if it discards state."""
+    """The state machine of a node that only takes part in elections.
 
-    def __init__(self) -> None:
-        self._has_commands = False
-        self._has_warned = False
+    It stops its node at the application's data. Otherwise its empty snapshot would erase that data on other members.
+    """
 
     def apply(self, index: int, command: RaftCommand) -> None:
-        """Do nothing. The command stays in the log until the next snapshot."""
-        self._has_commands = self._has_commands or isinstance(command, UserCommand)
+        """Ignore Raft's own commands. Raises :class:`StateMachineFailed` at any other."""
+        if isinstance(command, UserCommand):
+            raise StateMachineFailed(NO_STATE_MACHINE % "apply a UserCommand")
 
     def snapshot(self) -> bytes:
         """Return nothing."""
-        if self._has_commands:
-            self._warn("the commands that it compacts")
         return b""
 
     def restore(self, data: bytes) -> None:
-        """Do nothing."""
+        """Raise :class:`StateMachineFailed` unless the snapshot is empty."""
         if data:
-            self._warn("the state in its snapshot")
-
-    def _warn(self, lost: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            _log.warning("this Raft node has no state machine, so it discards %s: pass state_machine=", lost)
+            raise StateMachineFailed(NO_STATE_MACHINE % "restore a snapshot with data")
 
 
 @set_module("orbit_net.raft")

@@ -51,7 +51,7 @@ async def test_follower_keeps_serving_after_a_cancelled_put_or_keepalive():
 
 async def test_cancelled_watch_client_leaves_no_watch_on_the_server():
     async with keyspace_cluster() as cluster:
-        kv, watches = KvStub(cluster["a"].channel), cluster["a"].etcd._watches
+        kv, watches = KvStub(cluster["a"].channel), cluster["a"].etcd._host._watches
         await kv.put(PutRequest(key=b"k"))
 
         async def watch():

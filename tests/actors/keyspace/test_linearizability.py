@@ -43,7 +43,7 @@ class OwnKv:
                 return getattr(KvStub(channel), verb)(request, **options)
 
             try:
-                return await self._node.etcd._route.send_to_leader(send, 3.0)
+                return await self._node.etcd._host.route.send_to_leader(send, 3.0)
             except NotLeader:
                 return await send(self._node.channel, {})
 

@@ -11,7 +11,7 @@ from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import MemberAddRequest, MemberListRequest, PutRequest
 from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub
-from orbit_net.raft import GrpcRaftTransport, RaftConsensus, RaftService
+from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConsensus, RaftService
 from orbit_net.server import Server
 from orbit_net.testing import virtual_time
 from support.etcd_server import free_ports
@@ -27,7 +27,9 @@ class Member:
     async def start(self, stack, node, peers, clients):
         self._enter = stack.enter_async_context
         self.keyspace = Keyspace()
-        self.raft = await self._enter(RaftConsensus(node, list(peers), CONFIG, state_machine=self.keyspace))
+        self.raft = await self._enter(
+            RaftConsensus(node, list(peers), CONFIG, state_machine=self.keyspace, storage=MemoryStorage())
+        )
         self.etcd = await self._enter(KeyspaceServer(self.raft, self.keyspace, addresses=clients))
         await self.raft.start(GrpcRaftTransport(node, peers))
         self.server = await self.serve(peers[node])

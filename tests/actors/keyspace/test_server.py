@@ -348,7 +348,7 @@ async def test_watches_do_not_use_up_the_streams_of_a_connection(count):
                 stream = await stack.enter_async_context(WatchStub(channel).watch())
                 await watching(stream, key=b"k")
             connections = {
-                watch.wake.__self__._stream._stream.connection for watch in cluster["a"].etcd._watches._keys[b"k"]
+                watch.wake.__self__._stream._stream.connection for watch in cluster["a"].etcd._host._watches._keys[b"k"]
             }
             await KvStub(channel).put(PUT)
             assert (await stream.recv_message()).events[0].kv.value == b"v"

@@ -74,8 +74,8 @@ async def test_watches_on_one_stream_get_only_their_own_events_until_cancelled()
         await kv.put(PutRequest(key=b"a"))
         assert {(await stream.recv_message()).watch_id for _ in range(2)} == {0, 2}
         assert await opened(stream, key=b"c") == 3
-        assert " 4 of 3 keys and 0 ranges" in repr(cluster["a"].etcd._watches)
-    await until(lambda: len(cluster["a"].etcd._watches) == 0)
+        assert " 4 of 3 keys and 0 ranges" in repr(cluster["a"].etcd._host._watches)
+    await until(lambda: len(cluster["a"].etcd._host._watches) == 0)
 
 
 async def test_watch_honours_filters_prev_kv_and_start_revision():

@@ -124,7 +124,7 @@ NEVER = 1e9
 
 
 def longest_gap(seed, *, network=None, sync=0.001):
-    """Return the longest time without a commit in 20 seconds, in the middle of which the leader's power fails."""
+    """Return the longest time between commits in 20 seconds, in the middle of which the leader's power fails."""
     calm = Variant(network=network or Conditions(), trouble=NEVER, config=RaftConfig(), spares=0)
     with Cluster(seed, calm) as cluster:
         for member in cluster.members.values():
@@ -138,9 +138,11 @@ def longest_gap(seed, *, network=None, sync=0.001):
                 cluster.clients.ask(leader, "write")
             if cluster.ledger.highest > highest:
                 highest, last = cluster.ledger.highest, world.now
-            gap = max(gap, world.now - last)
+            if highest:  # the founding needs every voter, twice in a row
+                gap = max(gap, world.now - last)
             if 10 <= world.now < 10.05 and leader is not None:
                 cluster.faults.crash(leader.host)
+        assert highest
         return gap
 
 

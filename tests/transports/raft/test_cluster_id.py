@@ -14,6 +14,7 @@ from orbit_net.errors import RaftError
 from orbit_net.model import NodeId
 from orbit_net.raft import Entry, Membership, MemoryStorage, Role, VoteResponse
 from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.server import ServerStream
 from support.raftmembers import running, stand
 from support.raftnet import CONFIG, Net
 from support.settle import until
@@ -79,14 +80,14 @@ def test_raft_cluster_bootstraps_again_after_every_member_loses_its_log():
     assert net.leader().log.commit == 1
 
 
-def test_new_raft_cluster_starts_as_soon_as_the_missing_node_is_reported_unreachable():
+def test_new_raft_cluster_is_not_founded_without_a_node_that_is_reported_unreachable():
     net = Net(3)
     net.found()
     net.isolate("c")
     pre_vote(net, "a", "b")
     net["a"].report_unreachable("c")
-    net.settle()
-    assert net["a"].role is Role.LEADER
+    net.tick(2 * SILENCE)
+    assert net.leader() is None
 
 
 def test_listed_raft_node_that_waits_to_be_added_does_not_prevent_bootstrap():
@@ -112,16 +113,16 @@ SECURITIES = pytest.mark.parametrize(
 FOUNDED, MIGRATED = 7, 2**63 + 7
 
 
-def stored(*entries):
+def stored(*entries, term=1):
     """Return the storage of a member of a, b and c. An entry is the cluster ID that it sets, or None for a no-op."""
     members = Membership.of(f"default:{name}" for name in "abc")
     log = [
-        Entry(1, index, membership=cluster and replace(members, cluster=cluster))
+        Entry(term, index, membership=cluster and replace(members, cluster=cluster))
         for index, cluster in enumerate(entries, 1)
     ]
     storage = MemoryStorage()
     storage.load()
-    storage.persist(HardState(1), Snapshot(membership=members), log)
+    storage.persist(HardState(term), Snapshot(membership=members), log)
     return storage
 
 
@@ -129,11 +130,16 @@ def stored(*entries):
 @pytest.mark.slow
 @SECURITIES
 @pytest.mark.parametrize("entries", [(FOUNDED, None), (None, MIGRATED)], ids=["founded", "migrated"])
-async def test_node_stops_when_its_members_have_another_cluster_id(entries, security, caplog):
-    """Nodes b and c were emptied and founded a cluster while a was down."""
+@pytest.mark.parametrize("peer", ["current", "0.12.0"])
+async def test_node_stops_when_its_members_have_another_cluster_id(entries, security, peer, caplog, monkeypatch):
+    """Nodes b and c have the log of another cluster with the same names. The code or the old text reports that."""
+    if peer == "current":
+        monkeypatch.setattr("orbit_net._transports.raft.peer_auth._reason_of_0_12", lambda error: None)
+    else:
+        monkeypatch.setattr(ServerStream, "trailing_metadata", property(lambda call: {}, lambda call, value: None))
     async with running("", security=security) as cluster:
         for name in "bc":
-            await cluster.start(name, "abc", security=security)
+            await cluster.start(name, "abc", storage=stored(FOUNDED + 1, None), security=security)
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
         storage = stored(*entries)
@@ -154,13 +160,15 @@ async def test_node_stops_when_its_members_have_another_cluster_id(entries, secu
 @pytest.mark.slow
 @SECURITIES
 @pytest.mark.parametrize(
-    ("others", "own"), [((), (FOUNDED,)), ((None,), (None, MIGRATED, None))], ids=["founded", "migrated"]
+    ("others", "term", "own"),
+    [((FOUNDED + 1,), 2, (FOUNDED,)), ((None,), 1, (None, MIGRATED, None))],
+    ids=["founded", "migrated"],
 )
-async def test_cluster_id_that_was_never_committed_is_replaced(others, own, security):
+async def test_cluster_id_that_was_never_committed_is_replaced(others, term, own, security):
     """Leader a failed before it had replicated the ID that it generated."""
     async with running("") as cluster:
         for name in "bc":
-            await cluster.start(name, "abc", storage=stored(*others), security=security)
+            await cluster.start(name, "abc", storage=stored(*others, term=term), security=security)
         leader = await cluster.leader()
         await leader.kv.put("x", 1)
         late = await cluster.start("a", "abc", storage=stored(*own), security=security)

@@ -65,16 +65,9 @@ def about(caplog, word):
 # --- storage -------------------------------------------------------------------------------------
 
 
-async def test_default_storage_warns_once_and_only_of_commands(caplog):
-    async with memory_cluster([]) as cluster:
-        raft = await alone(cluster, storage=None)
-        await cluster.start(B, [], storage=None)
-        await raft.add_node(B, "b:1")
-        await cluster.start(C, [])
-        await raft.add_node(C, "c:1")
-        assert warnings_of(caplog) == []
-        await write(raft)
-    assert [text.split()[0] for text in about(caplog, "storage=")] == [str(A), str(B)]
+async def test_state_machine_without_a_storage_is_refused():
+    with pytest.raises(ConfigurationError, match=r"needs storage=.*MemoryStorage\(\)"):
+        RaftConsensus(A, [A], state_machine=Ledger())
 
 
 @sockets
@@ -88,7 +81,10 @@ async def test_raft_server_drains_and_raises_the_error_of_the_storage(socket_fol
         except StorageError as error:
             errors.append(error)
 
-    async with RaftConsensus(A, [A], CONFIG, storage=disk) as raft, anyio.create_task_group() as tasks:
+    async with (
+        RaftConsensus(A, [A], CONFIG, state_machine=Ledger(), storage=disk) as raft,
+        anyio.create_task_group() as tasks,
+    ):
         await tasks.start(serve)
         await raft.start(GrpcRaftTransport(A, {}))
         await raft.wait_leader(60)
@@ -254,16 +250,6 @@ async def test_exception_of_apply_is_logged_once_by_a_follower_unless_it_is_a_st
     assert ["raised KeyError" in text for text in warnings_of(caplog)] == [True] * count
 
 
-@pytest.mark.parametrize("first", [Ledger, lambda: None], ids=["restore", "compaction"])
-async def test_node_without_a_state_machine_warns_before_it_discards_state(first, caplog):
-    async with memory_cluster([], config=COMPACTING) as cluster:
-        await write(await alone(cluster, state_machine=first()))
-        await cluster.stop(A)
-        await alone(cluster, state_machine=None)
-    [warning] = warnings_of(caplog)
-    assert "state_machine=" in warning
-
-
 async def test_key_value_client_refuses_a_node_without_a_state_machine():
     async with memory_cluster([]) as cluster:
         values = ReplicatedKeyValue(await alone(cluster, state_machine=None), KeyValueStore())
@@ -293,7 +279,7 @@ async def test_key_value_client_warns_of_a_store_that_gets_no_commands(machine, 
 
 
 async def test_key_value_client_refuses_another_store_than_that_of_its_node():
-    consensus = RaftConsensus(A, [A], state_machine=KeyValueStore())
+    consensus = RaftConsensus(A, [A], state_machine=KeyValueStore(), storage=MemoryStorage())
     with pytest.raises(ConfigurationError, match="pass that store as state_machine="):
         ReplicatedKeyValue(consensus, KeyValueStore())
 

@@ -254,7 +254,9 @@ async def test_state_machine_exception_reaches_the_proposer_and_the_node_continu
                 raise TimeoutError("mine")
             return super().apply(index, command)
 
-    async with RaftConsensus(NodeId("a"), [NodeId("a")], CONFIG, state_machine=Picky()) as consensus:
+    async with RaftConsensus(
+        NodeId("a"), [NodeId("a")], CONFIG, state_machine=Picky(), storage=MemoryStorage()
+    ) as consensus:
         await consensus.start(GrpcRaftTransport(NodeId("a"), {}))
         stand(consensus)
         await consensus.wait_leader()
@@ -341,7 +343,7 @@ async def test_leader_commits_with_trusted_legacy_peers_over_unary_rpcs():
             peers.append(peer)
         node, store = NodeId("a"), KeyValueStore()
         config = replace(CONFIG, trusted=list(addresses))
-        consensus = RaftConsensus(node, [node, *addresses], config, state_machine=store)
+        consensus = RaftConsensus(node, [node, *addresses], config, state_machine=store, storage=MemoryStorage())
         await stack.enter_async_context(consensus)
         await consensus.start(GrpcRaftTransport(node, addresses))
         stand(consensus)
@@ -434,9 +436,12 @@ async def test_empty_node_reports_itself_as_catching_up_until_it_has_the_log():
         for name in "ab":
             await cluster.start(name, "abc")
         assert cluster["a"].consensus.catching_up == {"default:a"}
+        await cluster.start("c", "abc")
         leader = await cluster.leader()
         await leader.kv.put("colour", "green")
-        assert not any(member.consensus.catching_up for member in cluster)
-        late = await cluster.start("c", "abc")
+        await until(lambda: not any(member.consensus.catching_up for member in cluster))
+        late = await cluster.start("d")
+        assert late.consensus.catching_up == {"default:d"}
+        await leader.consensus.add_node(NodeId("d"), late.address)
         await until(lambda: not late.consensus.catching_up)
         assert late.consensus.get_current_term() == leader.consensus.get_current_term()

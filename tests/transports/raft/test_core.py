@@ -72,6 +72,7 @@ def test_election_timeout_starts_a_pre_vote_and_then_an_election():
     asked = node.collect()
     assert [(m.target, m.term, m.pre_vote) for m in asked] == [("b", 1, True), ("c", 1, True)]
     assert (node.core.role, node.core.term) == (Role.PRE_CANDIDATE, 0)
+    assert step(node, VoteResponse(1, "c", "a", True, pre_vote=True)) == []  # an empty log needs every voter
     out = step(node, VoteResponse(1, "b", "a", True, pre_vote=True))
     assert [(m.target, m.term, m.pre_vote) for m in out] == [("b", 1, False), ("c", 1, False)]
     assert (node.core.role, node.core.term, node.core.vote) == (Role.CANDIDATE, 1, "a")
@@ -104,14 +105,14 @@ def campaign(node):
 
 def test_vote_that_arrives_after_the_election_does_not_extend_the_timeout():
     """§5.6: broadcastTime is that of a majority; one that stood still for long has held up nobody."""
-    node = alone(config=PLAIN)
+    node = Node("a", Membership.of("abc"), PLAIN, [Entry(1, 1, b"x")], term=1)
     [to_b, to_c], _ = campaign(node)
-    step(node, VoteResponse(1, "b", "a", True, context=to_b.context))
+    step(node, VoteResponse(2, "b", "a", True, context=to_b.context))
     assert node.core.role is Role.LEADER
     for _ in range(1_000):
         node.core.tick()
-    step(node, VoteResponse(1, "c", "a", True, context=to_c.context))
-    step(node, AppendEntriesRequest(2, "b", "a", 0, 0))
+    step(node, VoteResponse(2, "c", "a", True, context=to_c.context))
+    step(node, AppendEntriesRequest(3, "b", "a", 0, 0))
     assert campaign(node)[1] < 20
 
 
@@ -594,7 +595,8 @@ def test_membership_change_needs_the_previous_change_and_a_term_entry_committed(
     while core.role is not Role.CANDIDATE:
         core.tick()
     fresh.nodes["a"].collect()
-    core.step(VoteResponse(1, "b", "a", True))
+    for voter in "bc":
+        core.step(VoteResponse(1, voter, "a", True))
     with pytest.raises(ProposalDropped, match="in its term"):
         core.propose_membership(Membership.of("ab"))
     with pytest.raises(ConfigurationError, match="learner and voter"):
@@ -865,7 +867,8 @@ def test_read_index_waits_for_a_commit_in_the_leaders_term():
     while core.role is not Role.CANDIDATE:
         core.tick()
     net.nodes["a"].collect()
-    core.step(VoteResponse(1, "b", "a", True))
+    for voter in "bc":
+        core.step(VoteResponse(1, voter, "a", True))
     core.read_index(7)
     assert net.nodes["a"].collect() != []
     assert net.nodes["a"].reads == []

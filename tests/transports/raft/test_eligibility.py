@@ -58,9 +58,10 @@ def stood(config=CONFIG, members="abx"):
 
 
 def led(config=CONFIG):
-    """Return the node a as the leader of term 1, elected by b."""
+    """Return the node a as the leader of term 1, elected by b and x."""
     a = stood(config)
     step(a, VoteResponse(1, "b", "a", True))
+    step(a, VoteResponse(1, "x", "a", True))
     assert a.core.role is Role.LEADER
     return a
 
@@ -87,7 +88,7 @@ def test_vote_from_a_member_without_a_durable_raft_log_is_not_counted(pre_vote):
 
 
 def test_vote_from_a_trusted_member_without_a_durable_raft_log_is_counted():
-    a = stood(replace(CONFIG, trusted=frozenset("x")))
+    a = stood(replace(CONFIG, trusted=frozenset("x")), "ax")
     step(a, VoteResponse(1, "x", "a", True, keeps_log=False))
     assert a.core.role is Role.LEADER
     assert a.core.eligibility.logless == set()
@@ -227,7 +228,7 @@ answers = st.lists(
 @given(answers, st.frozensets(st.sampled_from(NAMES[1:])))
 def test_commit_index_is_the_majority_of_durable_acknowledgements(given_answers, trusted):
     a = stood(replace(CONFIG, trusted=trusted), NAMES)
-    for name in "bc":
+    for name in NAMES[1:]:
         step(a, VoteResponse(1, name, "a", True))
     for number in range(3):
         a.core.propose(b"%d" % number)
@@ -326,24 +327,19 @@ def test_all_founding_members_count_for_quorum_after_the_first_election():
     assert core.eligibility.newcomers == set()
 
 
-def test_majority_bootstraps_a_cluster_and_a_late_founder_catches_up():
-    net = Net(3)
-    net.found()
-    net.isolate("c")
-    assert stand(net, "a", ticks=250)  # a silent peer is waited for during 20 election timeouts
-    core = written(net, b"1", b"2")
-    assert (core.log.commit, new(net)) == (3, {"c"})
-    net.heal()
-    net.tick(CONFIG.heartbeat_ticks * 3)
-    assert new(net) == set()
-    assert core.log.last_index == 3
+@pytest.mark.parametrize("order", ["bx", "xb"])
+def test_response_of_a_voter_without_a_durable_raft_log_suffices_for_the_founding(order):
+    a = stood()
+    roles = []
+    for name in order:
+        step(a, VoteResponse(1, name, "a", name == "b", keeps_log=name == "b"))
+        roles.append(a.core.role)
+    assert roles == [Role.CANDIDATE, Role.LEADER]
 
 
-def test_cluster_with_founders_waits_for_the_vote_of_each():
+def test_new_cluster_waits_for_the_vote_of_each_voter():
     net = Net(3)
     net.found()
-    for name in "abc":
-        net[name].bootstrap.founders = frozenset("abc")
     net.isolate("c")
     net.tick(1_000)
     assert (net.leader(), net["a"].term, net["a"].bootstrap.silent) == (None, 0, {"c"})
@@ -353,7 +349,7 @@ def test_cluster_with_founders_waits_for_the_vote_of_each():
     assert (net["a"].role, new(net)) == (Role.LEADER, set())
 
 
-def test_cluster_still_bootstraps_after_its_first_candidate_disappears():
+def test_cluster_is_founded_only_once_its_first_candidate_is_back():
     net = Net(3)
     net.found()
     core = net["a"]
@@ -363,6 +359,8 @@ def test_cluster_still_bootstraps_after_its_first_candidate_disappears():
     [vote] = net.nodes["b"].collect()
     assert vote.granted
     net.isolate("a")
+    assert not stand(net, "c", ticks=250)
+    net.heal()
     assert stand(net, "c", ticks=250)
     assert net["c"].log.commit == 1
 

@@ -249,7 +249,7 @@ async def test_forwarded_commands_that_are_sent_again_keep_their_order(disturban
 
 
 @pytest.mark.parametrize("config", [CONFIG, FORWARDING], ids=["direct", "forwarding"])
-async def test_first_leader_that_is_cut_off_with_a_proposal_rejoins(config):
+async def test_first_leader_that_is_cut_off_with_a_proposal_is_waited_for(config):
     async with memory_cluster((), config=config, transport=ForwardingTransport) as cluster:
         cluster.drops = lambda message: isinstance(message, AppendEntriesRequest)
         for node in (A, B, C):
@@ -257,14 +257,17 @@ async def test_first_leader_that_is_cut_off_with_a_proposal_rejoins(config):
         [first] = await eventually(lambda: [raft for raft in cluster.nodes.values() if raft.is_leader()])
         cluster.isolated.add(first.node_id)
         cluster.drops = lambda message: False
-        for node in cluster.followers():  # they have seen no log, as if the others could not be reached
-            await cluster.stop(node)
-            await cluster.start(node, storage=Disk())
+        followers = cluster.followers()
         with pytest.raises(RaftError):
             await first.propose(UserCommand(1), timeout=10)
-        await (await cluster.leader()).propose(UserCommand(2))
+        for node in followers:  # they have seen no log, as if the others could not be reached
+            await cluster.stop(node)
+            await cluster.start(node, storage=Disk())
+        await anyio.sleep(60)
+        assert not any(raft.is_leader() for raft in cluster.nodes.values())
         cluster.isolated.clear()
-        await eventually(lambda: cluster.machines[first.node_id].items == [2])
+        await (await cluster.leader()).propose(UserCommand(2))
+        await eventually(lambda: all(machine.items == [2] for machine in cluster.machines.values()))
 
 
 @pytest.mark.parametrize("later", ["remove_node", "add_node", "transfer_leadership"])

@@ -18,6 +18,7 @@ from orbit_net.raft import (
     CoreConfig,
     GrpcRaftTransport,
     KeyValueStore,
+    MemoryStorage,
     NodeLeave,
     RaftConfig,
     RaftConsensus,
@@ -229,7 +230,7 @@ async def test_write_that_timed_out_does_not_overtake_the_next_one():
 
 async def test_request_to_a_node_without_members_names_the_remedy():
     transport = GrpcRaftTransport(NodeId("a"), {})
-    async with RaftConsensus(NodeId("a"), [], FORWARD) as node:
+    async with RaftConsensus(NodeId("a"), [], FORWARD, state_machine=KeyValueStore(), storage=MemoryStorage()) as node:
         await node.start(transport)
         for call in (node.propose(ONE, timeout=0.01), node.read_index(timeout=0.01)):
             with pytest.raises(NotLeader, match="knows no members; list them in cluster_nodes"):
@@ -240,7 +241,7 @@ async def test_command_that_is_abandoned_without_a_leader_is_never_sent():
     async with running(config=FORWARD) as cluster:
         node = cluster["a"].consensus
         for call in (node.propose(ONE, timeout=0.01), node.read_index(timeout=0.01)):
-            with pytest.raises(NotLeader, match=r"no leader is known.*timed out.*check that a majority"):
+            with pytest.raises(NotLeader, match=r"no leader is known.*timed out.*a new group needs every voter"):
                 await call
         with anyio.move_on_after(0.01):
             await node.propose(ONE)

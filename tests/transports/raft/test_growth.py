@@ -24,8 +24,9 @@ CONFIG = raft.RaftConfig(forward=True, snapshot_threshold=4, proposal_timeout=15
 
 @asynccontextmanager
 async def served(node_id, members, storage=None):
+    storage = storage or raft.MemoryStorage()
     async with (
-        raft.RaftConsensus(node_id, members, CONFIG, storage=storage or raft.MemoryStorage()) as node,
+        raft.RaftConsensus(node_id, members, CONFIG, state_machine=raft.KeyValueStore(), storage=storage) as node,
         Server([raft.RaftService(node)]) as server,
     ):
         [address] = await server.listen("127.0.0.1:0")

@@ -103,7 +103,7 @@ class WithoutIndex(Ledger):
     ],
 )
 async def test_unusable_state_machine_elects_a_leader_but_rejects_proposals(machine, reason, caplog):
-    async with RaftConsensus(NODE, [NODE], state_machine=machine) as consensus:
+    async with RaftConsensus(NODE, [NODE], state_machine=machine, storage=MemoryStorage()) as consensus:
         assert "will reject every proposal" in caplog.text
         await lead(consensus)
         index = await consensus.read_index()
@@ -113,7 +113,7 @@ async def test_unusable_state_machine_elects_a_leader_but_rejects_proposals(mach
 
 
 async def test_members_can_be_changed_although_apply_is_async():
-    async with RaftConsensus(NODE, [NODE], state_machine=Asynchronous()) as consensus:
+    async with RaftConsensus(NODE, [NODE], state_machine=Asynchronous(), storage=MemoryStorage()) as consensus:
         await lead(consensus)
         index = await consensus.read_index()
         assert await consensus.add_node(PEER, "unix:absent", learner=True) > index
@@ -126,7 +126,7 @@ async def test_transport_of_another_node_is_reported(caplog):
 
 
 async def test_other_coroutine_is_a_result_for_the_proposer():
-    async with RaftConsensus(NODE, [NODE], state_machine=Ledger()) as consensus:
+    async with RaftConsensus(NODE, [NODE], state_machine=Ledger(), storage=MemoryStorage()) as consensus:
         await lead(consensus)
         applied = await consensus.propose(UserCommand("follow up"))
         assert await applied.result is None
@@ -154,7 +154,7 @@ async def test_persist_that_returns_a_coroutine_stops_the_node():
             return later() if self.defers else super().persist(*arguments)
 
     storage = Deferring()
-    async with RaftConsensus(NODE, [NODE], CONFIG, storage=storage) as consensus:
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=Ledger(), storage=storage) as consensus:
         await lead(consensus)
         storage.defers = True
         with pytest.raises((OutcomeUnknown, StorageError)):

@@ -37,7 +37,7 @@ async def test_group_that_has_stored_strings_for_ids_names_them():
     async with memory_cluster([]) as cluster:
         await cluster.start("a", ["a", "b", "c"])
         await cluster.stop("a")
-    async with RaftConsensus(A, [A, B, C], storage=cluster.disks["a"]) as node:
+    async with RaftConsensus(A, [], storage=cluster.disks["a"]) as node:
         await node.start(GrpcRaftTransport(A, {}))
         with pytest.raises(OutcomeUnknown, match=r"a, b, c cannot elect.*empty the storage"):
             await node.wait_leader(1)

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net.model import NodeId
-from orbit_net.raft import GrpcRaftTransport, KeyValueStore, RaftConfig, RaftConsensus, RaftService
+from orbit_net.raft import GrpcRaftTransport, KeyValueStore, MemoryStorage, RaftConfig, RaftConsensus, RaftService
 from orbit_net.server import Server
 from support.raftmembers import Member, stand
 from support.slow_link import SlowLink, SlowNetwork
@@ -54,7 +54,7 @@ async def lagging(link, count, size, *, compacted, kind=GrpcRaftTransport, only_
             transport._channels = ChannelFactory(settings=transport._settings, connector=network.connect)
             sender = calls_of(await stack.enter_async_context(transport)) if only_calls else transport
             consensus = await stack.enter_async_context(
-                RaftConsensus(node, list(ADDRESSES), config, state_machine=store)
+                RaftConsensus(node, list(ADDRESSES), config, state_machine=store, storage=MemoryStorage())
             )
             network.serve(address, (await stack.enter_async_context(Server([RaftService(consensus)]))).serve_stream)
             await consensus.start(sender)

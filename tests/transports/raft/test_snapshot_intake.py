@@ -22,6 +22,7 @@ from orbit_net.raft import (
     GrpcRaftTransport,
     KeyValueStore,
     Membership,
+    MemoryStorage,
     RaftConfig,
     RaftConsensus,
     RaftService,
@@ -142,7 +143,7 @@ async def test_aborted_snapshot_transfer_leaves_no_temporary_file(tmp_path, monk
 
 async def test_snapshot_from_the_leader_of_the_current_term_is_installed_with_all_its_chunks():
     own, store = NodeId("a"), KeyValueStore()
-    consensus = RaftConsensus(own, [own, NodeId("b")], CONFIG, state_machine=store)
+    consensus = RaftConsensus(own, [own, NodeId("b")], CONFIG, state_machine=store, storage=MemoryStorage())
     async with consensus, ChannelFor([RaftService(consensus)]) as channel:
         await consensus.start(GrpcRaftTransport(own, {}))
         stub = RaftConsensusStub(channel)

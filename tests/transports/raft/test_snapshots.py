@@ -314,7 +314,10 @@ def test_reading_a_replaced_snapshot_raises_storage_error(tmp_path):
 @pytest.mark.slow
 async def test_large_snapshot_is_transferred_to_a_new_node(tmp_path):
     config = replace(CONFIG, snapshot_threshold=50)
-    async with running("a", config=config, storage=DurableStorage(tmp_path / "a")) as cluster:
+    async with running("a", config=config, storage=DurableStorage(tmp_path / "a")) as founding:
+        await (await founding.leader()).consensus.read_index()
+    async with running("") as cluster:
+        await cluster.start("a", config=config, storage=DurableStorage(tmp_path / "a"))
         leader = await cluster.leader()
         leader.store.values.update({f"big {number}": "x" * 5_000 for number in range(1_000)})
         for number in range(120):

@@ -114,7 +114,8 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
         written = raft.status().applied - 1
         await cluster.stop(A)
 
-        raft = await lead(cluster, kind(db), storage=DurableStorage(tmp_path))
+        raft = await cluster.start(A, [], state_machine=kind(db), storage=DurableStorage(tmp_path))
+        await cluster.leader()
         assert cluster.machines[A].total == written
 
         with closing(sqlite3.connect(":memory:")) as other:

@@ -123,7 +123,7 @@ async def alone(machine=None, *, transport=None, storage=None, handlers=(), node
         [NodeId(name) for name in nodes],
         CONFIG,
         state_machine=machine or Machine(),
-        storage=storage,
+        storage=storage or MemoryStorage(),
         handlers=handlers,
     )
     async with consensus:

@@ -4,7 +4,7 @@ import pytest
 
 from orbit_net.errors import OutcomeUnknown
 from orbit_net.model import NodeId
-from orbit_net.raft import GrpcRaftTransport, KeyValueStore, RaftConsensus, RaftService
+from orbit_net.raft import GrpcRaftTransport, KeyValueStore, MemoryStorage, RaftConsensus, RaftService
 from orbit_net.server import Server
 from support.shared_log import eventually
 
@@ -15,7 +15,10 @@ A, B = NodeId("a"), NodeId("b")
 
 async def test_leader_warns_that_another_node_responds(monkeypatch, caplog):
     monkeypatch.setattr("orbit_net._base.log.rate_limit.PASSING", 0.02)  # less than the pause between connections
-    leader, other = (RaftConsensus(node, [A] * (node == A), state_machine=KeyValueStore()) for node in (A, B))
+    leader, other = (
+        RaftConsensus(node, [A] * (node == A), state_machine=KeyValueStore(), storage=MemoryStorage())
+        for node in (A, B)
+    )
     async with leader, other, Server([RaftService(other)]) as server:
         [address] = await server.listen("127.0.0.1:0")
         await other.start(GrpcRaftTransport(B, {}))

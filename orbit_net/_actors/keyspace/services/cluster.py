@@ -12,6 +12,7 @@ from orbit_net._actors.keyspace.core.errors import BAD_URLS, MEMBER_NOT_FOUND, N
 from orbit_net._actors.keyspace.member_list import number_of
 from orbit_net._actors.keyspace.services.guard import Guarded
 from orbit_net._base.aio.gather import gather
+from orbit_net._transports.raft.node import LoneFounder
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import (
@@ -224,7 +225,7 @@ async def _changed(change: Awaitable[int]) -> None:
     """Await a membership change, and map a rejection to an error that is not retried."""
     try:
         await change
-    except ProposalDropped as error:
+    except (ProposalDropped, LoneFounder) as error:
         raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {error}") from error
     except ConfigurationError as error:
         raise GRPCError(*BAD_URLS) from error

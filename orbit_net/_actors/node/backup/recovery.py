@@ -78,6 +78,7 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             term = backup.raft.term + 1
             with closing(DurableStorage(folder / "raft")) as storage:
                 storage.load()
+                storage.check_owner(str(node), is_empty=True, is_member=True)
                 storage.persist(HardState(term), Snapshot(backup.raft.index + bump, term, members, data), ())
         record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
         store.save(Record(fresh=True) if backup.unsharded else record)
@@ -171,6 +172,8 @@ def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
         else:
             snapshot = Snapshot(log.last_index + bump, term, members, _renewed(keyspace, config, bump))
             storage.persist(HardState(term), snapshot, ())
+        # The new cluster has no history under another name, so its only member takes the log over like an empty one.
+        storage.check_owner(str(config.node_id), is_empty=True, is_member=True)
     return log.last_index
 
 

@@ -13,14 +13,13 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from math import inf
 from pathlib import Path
-from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._actors.etcd.keys import Keys
+from orbit_net._actors.keyspace.server import KeyspaceHost
 from orbit_net._actors.keyspace.services.protection import Protection
 from orbit_net._actors.node.features import Feature
 from orbit_net._actors.node.features.address_check import AddressCheck
@@ -31,8 +30,9 @@ from orbit_net._actors.node.readiness import Stage
 from orbit_net._actors.node.store.backend import state_keys
 from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped, RaftError
-from orbit_net.keyspace import Keyspace, KeyspaceServer
+from orbit_net._transports.raft.member.duties import MemberDuties
+from orbit_net.errors import ConfigurationError, OrbitError, RaftError
+from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId, NodeStatus
 from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport, SnapshotHead
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, MemoryStorage, RaftConsensus, RaftService, Role
@@ -42,11 +42,9 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.node.operator_service import OperatorService
     from orbit_net._actors.node.parts import NodeParts
-    from orbit_net._actors.node.reach.state import ReachState
     from orbit_net._actors.node.readiness import Readiness
     from orbit_net._base.aio.closing import Caller
     from orbit_net._base.aio.tasks import TaskOwner
-    from orbit_net._transports.raft.node import RaftNode
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import GetReportResponse
     from orbit_net.raft import Storage
@@ -105,13 +103,13 @@ class RaftFeature(Feature):
         members.agreed, members.added = lambda: raft.recognition.members, self._addresses
         self._probe = RaftProbe(parts, raft)
         self._catch_up = CatchUp(raft.position, self._probe.leader_log)
-        self._led_at = -inf
+        self._duties = MemberDuties(self.consensus, elections=_ELECTIONS)
         self._removed: str | None = None
         """The reason to report while the node is not a member."""
         self._is_listed_by_leader = False
         """Whether the leader had this node as a member when it was last queried, and the node's own log did not."""
 
-    def _new_keyspace(self, keys: Keyspace, operators: OperatorService) -> KeyspaceServer:
+    def _new_keyspace(self, keys: Keyspace, operators: OperatorService) -> KeyspaceHost:
         parts, state, members = self._parts, state_keys(self._parts.config), ProvenMembers(self._parts)
 
         def may_access_state(peer: Peer) -> bool:
@@ -119,16 +117,16 @@ class RaftFeature(Feature):
             is_needed = parts.store.is_needed or keys.versions.get(state.format) is not None
             return not is_needed or operators.is_operator(peer) or members.find(peer) is not None
 
-        server = KeyspaceServer(
+        server = KeyspaceHost(
             self.consensus, keys, addresses=dict(parts.members.peers), transport=parts.config.transport
         )
-        parts.members.own = server._route  # noqa: SLF001 - not public
-        server._guard.restrict(state.root, may_access_state)  # noqa: SLF001 - not public
+        parts.members.own = server.route
+        server.guard.restrict(state.root, may_access_state)
         if parts.config.directory.protected:
-            server._guard.protection = _new_protection(parts, keys, operators)  # noqa: SLF001 - not public
+            server.guard.protection = _new_protection(parts, keys, operators)
         elif parts.config.security is not None:
-            server._guard.before_revoke = _new_protection(parts, keys, operators).warn_of_revocation  # noqa: SLF001
-        cluster = server._cluster  # noqa: SLF001 - not public
+            server.guard.before_revoke = _new_protection(parts, keys, operators).warn_of_revocation
+        cluster = server.cluster
         cluster.removal_objection = lambda node: parts.members.removal_objection(node)
         cluster.check_operator = operators.check_operator  # a client that could add itself would pass as a member
         return server
@@ -154,7 +152,7 @@ class RaftFeature(Feature):
         """Follow the leader's log, Raft's failure, the node's membership and the members' addresses."""
         if self._keyspace is not None:
             self._keyspace.update_node_address(self.raft.node_id, self._parts.members.address)
-        for task in (self._follow_leader, self._watch_failure, self._watch_membership):
+        for task in (self._duties.watch_forwarding, self._follow_leader, self._watch_failure, self._watch_membership):
             tasks.start_soon(task)
         tasks.start_soon(AddressCheck(self._parts, self.raft).run)
 
@@ -238,12 +236,9 @@ class RaftFeature(Feature):
         """Return a reason if the node was removed, has long had no leader, or is behind."""
         if self._removed is not None:
             return self._removed
-        now = monotonic()
-        if self.raft.last_leader() is not None:
-            self._led_at = now
-        if now - self._led_at > _ELECTIONS * self._parts.config.raft.election_timeout[1]:
+        if (reason := self._duties.why_cut_off()) is not None:
             self._catch_up.reset()  # the others may be committing without this node
-            return "Raft has no known leader"
+            return reason
         return self._catch_up.reason()
 
     def not_redundant(self) -> str | None:
@@ -316,37 +311,31 @@ class RaftFeature(Feature):
 
     async def step_aside(self) -> None:
         """Transfer leadership to a reachable voter. The others cannot forward their requests to this node."""
-        raft, own = self.raft, self._parts.node_id
-        reach = self._parts.reach
-        if not raft.is_leader():
+        if not self.raft.is_leader():
             return
-        for successor in [node for node in _successors(raft, reach) if node not in reach.failing]:
-            try:
-                await raft.transfer_leadership(successor)
-            except RaftError as error:
-                _log.debug("%s", error)
-            else:
-                _log.info("%s has withdrawn: Raft leadership was transferred to %s", own, successor)
-                return
+        reachable = [node for node in self._successors() if node not in self._parts.reach.failing]
+        if (successor := await self._duties.hand_over_to(reachable)) is not None:
+            _log.info("%s has withdrawn: Raft leadership was transferred to %s", self._parts.node_id, successor)
 
     async def _hand_over_leadership(self) -> None:
-        raft = self.raft
-        while raft.is_leader():
+        while self.raft.is_leader():
             statuses = await peer_statuses(self._parts)
-            voters = _successors(raft, self._parts.reach)
-            successors = [node for node in voters if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE]
-            if not successors:
+            active = [node for node in self._successors() if statuses.get(node, NodeStatus.ACTIVE) is NodeStatus.ACTIVE]
+            if not active:
                 return
-            for successor in successors:
-                try:
-                    await raft.transfer_leadership(successor)
-                    _log.info(
-                        "%s is shutting down: Raft leadership was transferred to %s", self._parts.node_id, successor
-                    )
-                    break
-                except ProposalDropped as error:
-                    _log.debug("%s", error)
+            if (successor := await self._duties.hand_over_to(active)) is not None:
+                _log.info("%s is shutting down: Raft leadership was transferred to %s", self._parts.node_id, successor)
             await anyio.sleep(_PAUSE)
+
+    def _successors(self) -> list[NodeId]:
+        """Return the other voters that have not withdrawn, the most up-to-date first.
+
+        A withdrawn node prefers those that cannot connect to it. The rest may share its firewall, and withdraw next.
+        """
+        reach = self._parts.reach
+        outside = reach.reporters if reach.withdrawn else ()
+        others = [node for node in self._duties.successors() if node not in reach.withdrawn_peers]
+        return sorted(others, key=lambda node: node not in outside)
 
 
 def _new_protection(parts: NodeParts, keys: Keyspace, operators: OperatorService) -> Protection:
@@ -364,14 +353,3 @@ def _new_protection(parts: NodeParts, keys: Keyspace, operators: OperatorService
         is_operator=operators.is_operator,
         refusal=members.gate.refusal,
     )
-
-
-def _successors(raft: RaftNode, reach: ReachState) -> list[NodeId]:
-    """Return the other voters that have not withdrawn, the most up-to-date first.
-
-    A withdrawn node prefers those that cannot connect to it. The rest may be behind its firewall, and withdraw next.
-    """
-    outside = reach.reporters if reach.withdrawn else ()
-    matches = raft.status().matches
-    others = [node for node in raft.get_cluster_nodes() if node != raft.node_id and node not in reach.withdrawn_peers]
-    return sorted(others, key=lambda node: (node in outside, matches.get(str(node), 0)), reverse=True)

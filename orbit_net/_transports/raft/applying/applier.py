@@ -4,8 +4,6 @@ Unusual state machines are treated as follows:
 
 - ``apply`` calls ``consensus.close()``: no later command is applied. If it then raises, its own command does not count
   as applied either.
-- A restore raises ``RuntimeError`` in ``start()``, as ``asyncio.run()`` does on an event loop: it is repeated on a
-  worker thread, with a warning.
 - ``apply`` is missing, is a generator or is an ``async def``: a warning when the node is created. It takes part in
   elections, but ``propose`` raises ``ConfigurationError``.
 - A decorator hides an ``async def apply``: ``propose`` raises ``RaftError``, and the command has no effect.
@@ -79,8 +77,6 @@ class Applier:
         """Whether work is pending."""
         self.grown = 0
         """Total bytes of applied commands."""
-        self.on_first_command: Callable[[], None] | None = None
-        """Called before the first command is applied that does not change the members."""
         self._machine = machine
         self._waiters = waiters
         self._wake = wake
@@ -154,6 +150,8 @@ class Applier:
             next(self._restoring)
         except StopIteration:
             self._restoring = None
+        except StateMachineFailed:
+            raise
         except BaseException as error:
             reraise_fatal(error)
             text = f"the state machine cannot restore the snapshot at {snapshot.index}: {type(error).__name__}"
@@ -173,9 +171,6 @@ class Applier:
             self._waiters.reached(entry.index, entry.term)
         result: Any = None
         if entry.command:
-            if self.on_first_command is not None and entry.membership is None:
-                notify, self.on_first_command = self.on_first_command, None
-                notify()
             try:
                 result = self._execute(entry)
             except StateMachineFailed as error:

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence, Set
     from random import Random
 
-    from orbit_net._transports.common.feature_settings import CoreConfig
     from orbit_net._transports.raft.core.log import RaftLog
     from orbit_net._transports.raft.core.membership import Membership
     from orbit_net._transports.raft.core.messages import Entry, Snapshot
@@ -19,8 +18,6 @@ if TYPE_CHECKING:
 
 _ADOPTED: Final = 2**63
 """IDs above this were given to a log that had entries but no ID, such as one migrated from format 1."""
-_SILENT_TIMEOUTS: Final = 20
-"""Shortest election timeouts after which a peer that does not respond counts as unreachable."""
 
 
 class ClusterId:
@@ -127,48 +124,26 @@ class Bootstrap:
     """Tracks, for a node with an empty log, whether one of its peers has a log.
 
     A majority of empty nodes looks like a new cluster, but two of three nodes may have lost their disks while the third
-    has every entry. So the first election waits for all peers that can be reached, and does not take place if one of
-    them has a log. A peer that is down cannot be asked: a new cluster starts with a majority.
-
-    With ``founders``, it starts only once each of them has voted for the first leader, which shows that its log is
-    empty. A peer that is down then delays the founding for as long as it takes.
+    has every entry. So each round of the first election needs a response from every voter, and fails if one of them has
+    a log. A voter that is down delays the founding for as long as it takes.
     """
 
-    def __init__(self, config: CoreConfig) -> None:
+    def __init__(self) -> None:
         self.with_log: frozenset[str] = frozenset()
         """The peers whose latest message showed a log."""
-        self.founders: frozenset[str] = frozenset()
-        """The nodes whose votes the first leader needs. If there are none, a majority suffices."""
+        self.is_held = False
+        """Set while the founding waits for a check outside Raft."""
         self.silent: frozenset[str] = frozenset()
         """The peers that have sent nothing since the pre-vote before the current one."""
         self._unheard: frozenset[str] = frozenset()  # since the current pre-vote
-        self._timeout = _SILENT_TIMEOUTS * config.election_ticks
-        self._clock = 0
-        self._waiting: dict[str, int] = {}  # peer: the tick of its oldest request without a response
-
-    def tick(self) -> None:
-        """Advance the clock by one tick."""
-        self._clock += 1
 
     def expect(self, peers: Set[str]) -> None:
         """Record that ``peers`` were sent a pre-vote request."""
-        self._waiting = {peer: self._waiting.get(peer, self._clock) for peer in peers}
         self.silent, self._unheard = self._unheard, frozenset(peers)
 
     def record(self, peer: str, *, has_log: bool) -> None:
-        """Record whether a peer has a log. The peer is alive, so its silence is counted from now."""
+        """Record a peer's message, and whether it shows a log."""
         self.silent -= {peer}
         self._unheard -= {peer}
-        if peer in self._waiting:
-            self._waiting[peer] = self._clock
         if has_log is not (peer in self.with_log):
             self.with_log = self.with_log | {peer} if has_log else self.with_log - {peer}
-
-    def settle(self, peer: str) -> None:
-        """Stop waiting for a peer that has responded or is unreachable."""
-        self._waiting.pop(peer, None)
-
-    @property
-    def waiting(self) -> bool:
-        """Whether a peer may still respond."""
-        return any(self._clock - since < self._timeout for since in self._waiting.values())

@@ -249,7 +249,7 @@ class RaftCore:
         self.eligibility = QuorumEligibility(self.config.trusted)
         self.cluster_id = ClusterId(log, random)
         self.rejected_messages = RejectedMessages()
-        self.bootstrap = Bootstrap(self.config)
+        self.bootstrap = Bootstrap()
         self.candidacy = Candidacy(node_id, log, self.vote)
         self.now = 0.0
         """The time in ticks, used for the leader lease. A driver sets it from a clock, since ticks stop during
@@ -354,7 +354,6 @@ class RaftCore:
             progress.lose_requests()
             progress.active = False
             self._dirty = True
-        self._settle_peer(peer)
 
     def report_snapshot(self, peer: str) -> None:
         """Report that a snapshot is still being sent to ``peer``, which restarts its timeout."""
@@ -391,7 +390,6 @@ class RaftCore:
         """
         self.now = self.now + 1 if now is None else now
         self.timer.tick(leads=self.role is Role.LEADER)
-        self.bootstrap.tick()
         if self.role is Role.LEADER:
             self._tick_leader()
         elif self.timer.expired and self._may_campaign:
@@ -480,6 +478,9 @@ class RaftCore:
 
     def _count_vote(self, voter: str, *, granted: bool) -> None:
         self._votes.setdefault(voter, granted)
+        self._tally()
+
+    def _tally(self) -> None:
         # If A and B committed an entry that C lacks, B loses its disk and A is down, then B and C must not elect C. In
         # a new cluster, where no log has entries, B's vote counts normally.
         votes = self.eligibility.weigh(self._votes, self.log.voters) if self.log.last_index else self._votes
@@ -499,21 +500,19 @@ class RaftCore:
 
     def _may_bootstrap(self) -> bool:
         """Whether a candidate with an empty log may go on with the majority that it has."""
-        if self.bootstrap.with_log:
+        if self.bootstrap.with_log or self.bootstrap.is_held:
             return False
-        if self.bootstrap.founders:
-            return all(self._votes.get(founder) for founder in self.bootstrap.founders)
-        if self.role is Role.CANDIDATE or not self._blank:
-            return True
-        # Orbit-RS does not report its log; it only rejects the candidate.
-        rejected = {voter for voter, granted in self._votes.items() if not granted}
-        return not self.bootstrap.waiting and rejected <= self.eligibility.newcomers
+        return all(self._is_known_empty(voter) for voter in self.log.voters)
 
-    def _settle_peer(self, peer: str) -> None:
-        """Stop waiting for a peer that gives no vote, and count the votes again."""
-        self.bootstrap.settle(peer)
-        if self.role is Role.PRE_CANDIDATE and self._blank:
-            self._count_vote(self.id, granted=True)
+    def _is_known_empty(self, voter: str) -> bool:
+        """Return whether a voter has shown in this election that it has no entries."""
+        if voter in self.eligibility.logless:
+            return True
+        if voter not in self._votes:
+            return False
+        # A node that waits to be added denies its vote. Any other denial may come from a log that is not reported, as
+        # with the messages of Orbit-RS.
+        return self._votes[voter] or (voter != self.id and voter in self.eligibility.newcomers)
 
     def _become_leader(self) -> None:
         self.role, self.leader = Role.LEADER, self.id
@@ -669,13 +668,13 @@ class RaftCore:
     def _on_vote_response(self, response: VoteResponse) -> None:
         self._learn(response)
         if not self.eligibility.counts(response):
-            self._settle_peer(response.sender)
+            if self.role in _CAMPAIGNING and not self.log.last_index:  # the founding may have waited for this response
+                self._tally()
             return
         asked = Role.PRE_CANDIDATE if response.pre_vote else Role.CANDIDATE
         # A pre-vote granted for any term but the next is stale.
         current = not (response.pre_vote and response.granted) or response.term == self.term + 1
         if self.role is asked and current:
-            self.bootstrap.settle(response.sender)
             self.eligibility.update(response.sender, newcomer=response.newcomer)
             self._count_vote(response.sender, granted=response.granted)
 
@@ -718,6 +717,7 @@ class RaftCore:
         if progress is None or not self.tracker.hear(response):
             return
         promised = self.eligibility.counts(response)
+        is_new_round = response.context > progress.acked
         if promised:
             progress.active = True
             # The rejection of a request from an earlier term names no index, and repeats a round of that term.
@@ -727,7 +727,10 @@ class RaftCore:
                 self._reads.confirm(self.tracker.answered(self._rounds.number))
         if not response.success:
             hint = self.log.conflict(response.match, response.match_term)
-            if progress.reject(response.rejected, hint):
+            if is_new_round and 0 < response.rejected <= progress.match:
+                progress.start_over(response.rejected, hint)
+                self._dirty = True
+            elif progress.reject(response.rejected, hint):
                 self._dirty = True
             return
         self._dirty = True

@@ -187,6 +187,15 @@ class Progress:
         self.inflight.clear()
         return True
 
+    def start_over(self, rejected: int, hint: int) -> None:
+        """Discard the match index of a follower that lacks what it has acknowledged, as on an older copy of its log.
+
+        If the rejection was only reordered, the next probe restores the match index.
+        """
+        self.match = 0
+        self.probe()
+        self.next = min(rejected, hint + 1)
+
     def probe(self) -> None:
         """Return to probing, from the last acknowledged index."""
         self.next = max(self.match, self.heard) + 1

@@ -181,6 +181,12 @@ class EligibilityLog:
         return "No majority persists a log, so no leader can be elected and nothing can be committed. " + _TRUST
 
 
+_FOUNDING_TIME: Final = 3.0
+"""Seconds of a voter's silence before a node reports that it waits to found a group. Nodes seldom start together."""
+_FOUNDING: Final = (
+    "%s has an empty log, and founds no Raft group unless all voters respond with empty logs: waiting for %s. "
+    "Start them, or correct the list of voters"
+)
 FORMER_VOTERS: Final = (
     "%s cannot be elected: most voters have lost their logs, so it needs every vote, also that of %s, whose removal "
     "is not in a snapshot yet. Start the nodes that have kept their logs, or run orbit-net members force-new-cluster"
@@ -211,6 +217,7 @@ class StateChangePublisher:
         self._emitted: tuple[object, ...] = ()
         self._node = node
         self._joining = False
+        self._founding = LogRateLimiter(OUTAGE, patience=_FOUNDING_TIME)
         self._is_held_back = False
         self._awaits_former_voters = False
 
@@ -259,12 +266,16 @@ class StateChangePublisher:
             subject_ended("closed_raft" if driver.failure is None else "failed_raft", self._node)
 
     def _explain_wait(self, driver: Driver) -> None:
-        """Warn once if a node without a leader may not found a cluster, or may not start an election."""
+        """Warn if a node without a leader may not found a cluster, or may not start an election."""
         core = driver.core
+        silent = core.bootstrap.silent
+        if silent and not core.log.last_index and not driver.stopped and self._founding.count(anyio.current_time()):
+            _log.warning(_FOUNDING, self._node, ", ".join(sorted(silent)))
         with_log = core.bootstrap.with_log
         if with_log and not self._joining and not core.log.last_index and core.timer.is_long_outage:
             self._joining = True
-            text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader"
+            text = "%s has an empty log and does not found a cluster, because %s has one: waiting for a leader. "
+            text += "If that cluster lacks this node, add it on the leader"
             _log.warning(text, self._node, min(with_log))
         if not self._awaits_former_voters and core.timer.is_long_outage and (names := awaited_former_voters(core)):
             self._awaits_former_voters = True

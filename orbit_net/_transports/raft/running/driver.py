@@ -264,10 +264,6 @@ class Driver:
         if len(self._requests) >= _INBOX:
             raise ProposalDropped(f"too many pending Raft requests ({_INBOX}); try again later")
 
-    def before_first_command(self, notify: Callable[[], None]) -> None:
-        """Call ``notify()`` before the first command is applied that does not change the members."""
-        self._applier.on_first_command = notify
-
     def keep_whole_log(self) -> None:
         """Take no snapshots."""
         self._compactor.keeps_whole_log = True

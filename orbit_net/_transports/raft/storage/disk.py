@@ -109,6 +109,13 @@ class DurableStorage:
                 raise
             return self._replace_damaged_log(error)
 
+    def check_owner(self, node: str, *, is_empty: bool, is_member: bool) -> None:
+        """Raise :class:`ConfigurationError` if the loaded log is another node's. Raft calls this before it writes.
+
+        ``node`` becomes the owner of a log that ``is_empty``, and of one without an owner if it ``is_member`` there.
+        """
+        self._log.check_owner(node, is_empty=is_empty, may_adopt=is_member)
+
     def _migrate(self) -> None:
         """Convert a directory of format 1, or finish a conversion that was interrupted."""
         path, files = self.directory, self._files

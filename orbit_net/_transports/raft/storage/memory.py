@@ -39,6 +39,8 @@ class Storage(Protocol):
     If ``blocking`` is true, the methods are called from worker threads: one at a time, except that :meth:`compact` may
     run concurrently with the others. It never overlaps a :meth:`persist` with a snapshot, and never gets an older
     snapshot than the stored one.
+
+    A storage that wraps a :class:`DurableStorage` should also have its method ``check_owner``.
     """
 
     blocking: bool
