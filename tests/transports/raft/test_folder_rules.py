@@ -10,11 +10,21 @@ import pytest
 
 from orbit_net.errors import ConfigurationError, StateMachineFailed
 from orbit_net.raft import DurableStorage, Entry, HardState, HeartBeat, Membership, Snapshot, UserCommand
-from support.raft_in_memory import CONFIG, A, B, C, D, eventually, memory_cluster, warnings_of
+from support.raft_in_memory import CONFIG, A, B, BasicCallTransport, C, D, Disk, eventually, memory_cluster, warnings_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
 COMPACTING = replace(CONFIG, snapshot_threshold=2)
+
+
+class OwnStorage:
+    """A storage that Raft takes for durable. It uses no thread, during which virtual time would pass."""
+
+    def __init__(self):
+        self._disk = Disk()
+
+    def __getattr__(self, name):
+        return getattr(self._disk, name)
 
 
 async def start_and_stop(cluster, node, members, folder):
@@ -91,13 +101,14 @@ async def test_emptied_majority_waits_for_the_voter_that_has_the_log(caplog):
 
 
 @pytest.mark.parametrize("corrected", [[], [A, B]], ids=["no list", "longer list"])
-async def test_durable_founder_that_lists_only_itself_grows_only_after_a_restart(corrected, tmp_path):
+async def test_durable_founder_that_lists_only_itself_grows_only_after_a_restart(corrected):
+    storage = OwnStorage()
     async with memory_cluster([]) as cluster:
-        await cluster.start(A, [A], storage=DurableStorage(tmp_path))
+        await cluster.start(A, [A], storage=storage)
         with pytest.raises(ConfigurationError, match="would found a second group"):
             await (await cluster.leader()).add_node(B, "b:1", learner=True)
         await cluster.stop(A)
-        await cluster.start(A, corrected, storage=DurableStorage(tmp_path))
+        await cluster.start(A, corrected, storage=storage)
         leader = await cluster.leader()
         await leader.add_node(B, "b:1", learner=True)
         assert leader.status().membership.learners == {str(B)}
@@ -143,3 +154,16 @@ async def test_follower_on_an_older_copy_of_its_log_catches_up_under_the_same_le
         await cluster.start(follower, storage=copy)
         await eventually(lambda: cluster.machines[follower].items == list(range(20)), 5)
         assert leader.get_current_term() == term
+
+
+async def test_follower_that_lost_its_log_behind_basic_messages_does_not_count_until_it_is_admitted():
+    async with memory_cluster(transport=BasicCallTransport) as cluster:
+        leader, (emptied, _) = await cluster.leader(), cluster.followers()
+        await leader.propose(UserCommand(1))
+        await anyio.sleep(1)
+        await cluster.stop(emptied)
+        cluster.drops = lambda message: message.target == str(emptied) and bool(getattr(message, "entries", ()))
+        await cluster.start(emptied, storage=Disk())
+        await eventually(lambda: leader.catching_up == {str(emptied)}, 5)
+        cluster.drops = lambda message: False
+        await eventually(lambda: cluster.machines[emptied].items == [1] and not leader.catching_up)
