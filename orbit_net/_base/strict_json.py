@@ -22,6 +22,10 @@ _SPACE: Final = " \t\n\r"
 _LEAVES: Final = frozenset({str, int, float, bool, type(None)})
 
 
+class TooDeepError(ValueError):
+    """A JSON value is nested more than :data:`DEPTH` levels deep."""
+
+
 def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
     """Return the value of a text, which is UTF-8 if it is bytes. Raises :class:`ValueError`, and nothing else.
 
@@ -38,7 +42,7 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
         if end == 0 or (end < len(text) and text[end:].strip(_SPACE)):
             value = decoder.decode(text)
     except RecursionError:
-        raise ValueError(TOO_DEEP) from None
+        raise TooDeepError(TOO_DEEP) from None
     if len(text) > DEPTH:
         _check_depth(text, value)
     return value
@@ -54,7 +58,7 @@ def write_json(value: Any) -> str:
     try:
         text = "".join(_encode(value, 0))
     except RecursionError:  # also for circular references
-        raise ValueError(TOO_DEEP) from None
+        raise TooDeepError(TOO_DEEP) from None
     if len(text) > DEPTH:
         _check_depth(text, value)
     return text
@@ -70,7 +74,7 @@ def write_unicode_json(value: Any, *, may_be_deep: bool = True) -> str:
     try:
         text = "".join(_encode_unicode(value, 0))
     except RecursionError:
-        raise ValueError(TOO_DEEP) from None
+        raise TooDeepError(TOO_DEEP) from None
     if may_be_deep and len(text) > DEPTH:
         _check_depth(text, value)
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
@@ -130,7 +134,7 @@ def _check_depth(text: str, value: Any) -> None:
         if not level:
             return
     if any(isinstance(inner, (dict, list, tuple)) for inner in level):
-        raise ValueError(TOO_DEEP)
+        raise TooDeepError(TOO_DEEP)
 
 
 def _inside(value: Any) -> Iterable[Any]:

@@ -205,7 +205,7 @@ class Operator:
         self._ledger.forget_keys(clock)
         self._ledger.forgive(lost, self._saved_at or 0)
         await cluster.run(f"members force-new-cluster --config {survivor}.toml")
-        cluster.configure([survivor], [survivor])
+        cluster.configure([survivor], [survivor], joins=True)
         cluster.start([survivor])
         await cluster.wait([survivor])
         await resolve_in_doubt(cluster, gone)

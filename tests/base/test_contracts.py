@@ -100,7 +100,7 @@ class Resolver:
 
 
 def raft(**options):
-    return RaftConsensus(NODE, [NODE], **options)
+    return RaftConsensus(NODE, [NODE], **{"storage": MemoryStorage(), **options})
 
 
 def transactions(**options):
@@ -189,7 +189,7 @@ def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate(capl
 
     node = NodeId("a")
     for machine in (create_autospec(KeyValueStore, instance=True), SimpleNamespace(apply=Proxy())):
-        assert RaftConsensus(node, [node], state_machine=machine).node_id == node
+        assert RaftConsensus(node, [node], state_machine=machine, storage=MemoryStorage()).node_id == node
     assert not caplog.records
 
 

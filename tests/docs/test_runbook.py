@@ -198,7 +198,7 @@ async def test_runbook_recovers_from_a_lost_disk_and_a_lost_majority(tmp_path):
             cluster.kill("abc")
             ledger.forget_keys(clock)
             ledger.forgive(lost, saved_at)
-            cluster.configure("a", "a")
+            cluster.configure("a", "a", joins=True)
             for _ in range(3):
                 await operator.next()
             await operator.run("members remove", "b --accept-loss --backup cluster.backup")

@@ -6,5 +6,7 @@ import pytest
 @pytest.fixture
 def impatient(monkeypatch):
     monkeypatch.setattr("orbit_net._node.group._INTERVAL", 0.02)
-    monkeypatch.setattr("orbit_net._node.group._FOUNDING_TIME", 0.1)
+    monkeypatch.setattr("orbit_net._transports.raft.member.duties._INTERVAL", 0.02)
+    monkeypatch.setattr("orbit_net._transports.raft.member.duties._ELECTIONS", 0.1)
+    monkeypatch.setattr("orbit_net._transports.raft.events.notifications._FOUNDING_TIME", 0.1)
     monkeypatch.setattr("orbit_net._base.log.rate_limit.PASSING", 0.05)

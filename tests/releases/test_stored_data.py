@@ -34,6 +34,7 @@ from orbit_net.raft import (
     HardState,
     KeyValueStore,
     Membership,
+    MemoryStorage,
     RaftConfig,
     RaftConsensus,
     RaftService,
@@ -82,7 +83,7 @@ class Balance:
 
 @asynccontextmanager
 async def single_member(machine, folder=None):
-    storage = None if folder is None else DurableStorage(folder)
+    storage = MemoryStorage() if folder is None else DurableStorage(folder)
     async with RaftConsensus(NODE, [NODE], QUICK, state_machine=machine, storage=storage) as raft:
         await raft.start(GrpcRaftTransport(NODE, {}))
         await raft.wait_leader(timeout=HANG)

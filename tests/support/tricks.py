@@ -64,13 +64,11 @@ EXCEPTION_TEXTS = {
 OWN_TEXTS = {
     "_transports/common/model/convert.py",
     "_transports/raft/peer_auth.py",
-    "_transports/raft/storage/format1.py",
     "_transports/transactions/coordinating/dispatcher.py",
     "_rpc/client/lifecycle.py",
     "_rpc/server/web/parameters.py",
     "_tools/cli/actors/state_schemas.py",
     "_tools/cli/connection.py",
-    "_tools/cli/etcd/move_leader.py",
 }
 """Modules that search only the errors that orbit_net words itself, in this process or on a peer."""
 

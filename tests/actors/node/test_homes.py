@@ -129,12 +129,17 @@ def _in_folder(tmp_path, monkeypatch):
 
 
 @slow
-async def test_adding_a_node_preserves_all_transactional_state(tmp_path):
+async def test_adding_a_node_preserves_all_transactional_state(tmp_path, capsys):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("a")
         await nodes.fill("a")
         await nodes.start("b", "ab", "joins = true")
-        assert await nodes.cli(f"members add @ http://{nodes.at['b']}", "a") == 0
+        add = f"members add @ http://{nodes.at['b']}"
+        assert await nodes.cli(add, "a") != 0
+        assert "Add it to peers, and restart a first" in capsys.readouterr().err
+        await nodes.stop("a")
+        await nodes.ready("a", "ab")
+        assert await nodes.cli(add, "a") == 0
         assert await nodes.balances("b") == FILLED
         await nodes.stop("a")
         await nodes.start("a", "ab")

@@ -437,17 +437,18 @@ async def test_mtls_cluster_serves_members_and_rejects_clients_without_certifica
 @pytest.mark.slow
 async def test_joining_node_becomes_ready_after_it_is_added_to_raft(site, tmp_path):
     with anyio.fail_after(HANG):
-        async with cluster("a", site, tmp_path) as (nodes, peers):
+        async with cluster("ac", site, tmp_path) as (nodes, peers):
             peers = {**peers, "b": f"127.0.0.1:{free_ports(1)[0]}"}
             config = sections("b", peers, site, tmp_path)
             config["node"]["joins"] = True
             async with OrbitNode(NodeConfig.load(environment={}, **config)) as late:
                 late.register(Counter)
                 assert late.raft.get_cluster_nodes() == []
-                await nodes["a"].raft.add_node(late.node_id, late.address)
+                leader = nodes[(await nodes["a"].raft.wait_leader()).key]
+                await leader.raft.add_node(late.node_id, late.address)
                 await late.wait_ready()
-                assert late.raft.get_leader() == nodes["a"].node_id
-                assert {info.id.key for info in late.directory.nodes} == {"a", "b"}
+                assert late.raft.get_leader() == leader.node_id
+                assert {info.id.key for info in late.directory.nodes} == {"a", "b", "c"}
                 await late.drain()
 
 

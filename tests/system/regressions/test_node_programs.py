@@ -65,7 +65,10 @@ async def test_learner_is_not_ready_for_a_rolling_restart(tmp_path):
         section = {"name": name, "data": str(tmp_path / name), "raft": True, **keys}
         return OrbitNode(NodeConfig.load(environment={}, node=section, peers=peers))
 
-    async with node("a", {"a": a}) as leader, node("b", {"a": a, "b": b}, joins=True) as learner:
+    async with node("a", {"a": a}) as founder:
+        await founder.wait_ready()
+    peers = {"a": a, "b": b}
+    async with node("a", peers) as leader, node("b", peers, joins=True) as learner:
         await leader.wait_ready()
         await leader.raft.add_node(learner.node_id, b, learner=True)
         await learner.wait_ready()

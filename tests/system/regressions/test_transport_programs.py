@@ -42,15 +42,14 @@ async def test_command_for_an_async_apply_is_not_acknowledged():
     class Ledger:
         async def apply(self, index, command): ...
 
-    async with leader(state_machine=Ledger()) as raft:
+    async with leader(state_machine=Ledger(), storage=MemoryStorage()) as raft:
         with pytest.raises(ConfigurationError, match="apply"):
             await raft.propose(UserCommand(1))
 
 
-async def test_write_to_the_default_raft_storage_is_logged(caplog):
-    async with leader(state_machine=KeyValueStore()) as raft:
-        await ReplicatedKeyValue(raft).put("x", 1)
-    assert "storage=" in caplog.text
+async def test_raft_state_machine_without_a_storage_is_refused():
+    with pytest.raises(ConfigurationError, match="storage="):
+        orbit.RaftConsensus(NODE, [NODE], state_machine=KeyValueStore())
 
 
 async def test_transport_with_the_three_methods_of_orbit_rs_is_accepted():

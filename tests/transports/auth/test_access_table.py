@@ -23,6 +23,7 @@ from orbit_net.proto.orbit import consensus as raft
 from orbit_net.proto.orbit import node as operator
 from orbit_net.proto.orbit import transactions as tx
 from orbit_net.proto.orbit.shared import ConnectionInfoRequestProto, ProofProto
+from orbit_net.raft import GrpcRaftTransport, RaftConfig, RaftConsensus, start_raft_server
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import current_call
 from orbit_net.status import Status
@@ -245,6 +246,21 @@ class Cluster:
         return Channel(self.node.address, tls=security.tls, settings=settings)
 
 
+async def found_with_c(a, peers, security):
+    """Run the Raft of the third voter until the cluster is founded."""
+    addresses = {NodeId(name): address for name, address in peers.items()}
+    config = RaftConfig(election_timeout=(30.0, 60.0))
+    async with (
+        RaftConsensus(NodeId("c"), list(addresses), config, security=security) as c,
+        anyio.create_task_group() as tasks,
+    ):
+        await c.start(GrpcRaftTransport(c.node_id, addresses))
+        await tasks.start(start_raft_server, c, peers["c"])
+        stand(a.raft)
+        await until(a.raft.is_leader)
+        tasks.cancel_scope.cancel()
+
+
 @asynccontextmanager
 async def running(folder, credentials, *, removed_by="raft"):
     cluster = Cluster(folder, credentials)
@@ -259,7 +275,7 @@ async def running(folder, credentials, *, removed_by="raft"):
             for node in (a, b):
                 node.register(Counter)
                 node.register(Wallet)
-            stand(a.raft)
+            await found_with_c(a, peers, cluster.security("c"))
             for node in (a, b):
                 await node.wait_ready()
             await until(lambda: a.directory.knows(b.node_id))

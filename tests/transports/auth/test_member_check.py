@@ -16,7 +16,7 @@ from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
 from orbit_net.proto.orbit.consensus import AppendEntriesRequestProto, PeerMessageProto, VoteRequestProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-from orbit_net.raft import GrpcRaftTransport, RaftConfig, RaftConsensus
+from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig, RaftConsensus
 from orbit_net.security import ClusterSecret, ClusterSecurity, MemberGate
 from orbit_net.server import Server
 from orbit_net.status import Status
@@ -51,7 +51,7 @@ async def test_forwarding_header_does_not_let_a_client_bypass_kv_store_authoriza
     )
     security = ClusterSecurity(tls=own, authorize=lambda what: "clients may not use the key space")
     async with (
-        RaftConsensus(A, [A], state_machine=keyspace, security=security) as consensus,
+        RaftConsensus(A, [A], state_machine=keyspace, storage=MemoryStorage(), security=security) as consensus,
         KeyspaceServer(consensus, keyspace, addresses={}) as etcd,
         Server(etcd.services, tls=own) as server,
     ):

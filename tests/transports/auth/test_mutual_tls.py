@@ -17,7 +17,14 @@ from orbit_net.proto.orbit import consensus, shared, transactions
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
 from orbit_net.proto.orbit.transactions.services import TransactionServiceStub
-from orbit_net.raft import GrpcRaftTransport, KeyValueStore, RaftConsensus, RaftService, ReplicatedKeyValue
+from orbit_net.raft import (
+    GrpcRaftTransport,
+    KeyValueStore,
+    MemoryStorage,
+    RaftConsensus,
+    RaftService,
+    ReplicatedKeyValue,
+)
 from orbit_net.server import Server
 from orbit_net.transactions import StateKind, TransactionNode
 from support.certificates import Authority, NodeFiles
@@ -63,7 +70,9 @@ class Member:
         self.bank = TransactionNode(self.id, self.directory, **options)
         self.bank.register(f"Account-{name}", BankAccount())
         self.store = KeyValueStore()
-        self.consensus = RaftConsensus(self.id, list(map(NodeId, NAMES)), CONFIG, state_machine=self.store)
+        self.consensus = RaftConsensus(
+            self.id, list(map(NodeId, NAMES)), CONFIG, state_machine=self.store, storage=MemoryStorage()
+        )
         self.transport = GrpcRaftTransport(self.id, {}, **options)
         services = [self.actors.service, self.bank.service, RaftService(self.consensus), OrbitHealthService()]
         doors = [self.note, BearerAuthentication(verify)]

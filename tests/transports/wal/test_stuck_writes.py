@@ -15,7 +15,7 @@ from orbit_net._transports.transactions.core.records import Decided
 from orbit_net._transports.transactions.storage.journal import Journal
 from orbit_net.errors import StorageError
 from orbit_net.model import AddressableReference, NodeId, NoKey
-from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, UserCommand
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, KeyValueStore, RaftConsensus, UserCommand
 from orbit_net.transactions import DiskLog, TransactionId
 from support.settle import until
 from support.timeouts import HANG
@@ -54,7 +54,7 @@ def assert_locked(folder):
 
 
 async def raft(folder, disk):
-    async with RaftConsensus(NODE, [NODE], storage=DurableStorage(folder)) as node:
+    async with RaftConsensus(NODE, [NODE], state_machine=KeyValueStore(), storage=DurableStorage(folder)) as node:
         await node.start(GrpcRaftTransport(NODE, {}))
         await node.wait_leader()
         await node.propose(UserCommand(1))

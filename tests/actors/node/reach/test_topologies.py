@@ -138,7 +138,8 @@ async def test_only_host_stays_ready_but_warns_before_any_call_if_no_peer_reache
 
 
 async def test_messages_name_the_wrong_advertised_address_and_not_the_one_in_peers(running, caplog):
-    async with running("ab", "raft", later="c") as cluster:
+    async with running("abc", "raft") as cluster:
+        await cluster.stop("c")
         wrong = cluster.address("s")
         cluster.block("s", "refuse")
         await cluster.start("c", advertise=wrong)
