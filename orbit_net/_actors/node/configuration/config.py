@@ -163,7 +163,7 @@ class NodeConfig:
     @property
     def folder(self) -> str | None:
         """The data directory, or None if the node keeps everything in memory."""
-        return None if self.node.data == MEMORY else self.node.data
+        return None if self.node.in_memory else self.node.data
 
     def address(self, listening: str) -> TcpAddress:
         """Return the address that other nodes connect to, given the bound address ``listening``."""

@@ -111,6 +111,11 @@ class NodeSettings(_Section):
     raft: bool = key(Flag(), "run Raft with the peers even if the directory does not need it", default=False)
     tags: Mapping[str, str] = key(Table(Text()), "labels used for load balancing and actor placement", factory=dict)
 
+    @property
+    def in_memory(self) -> bool:
+        """Whether ``data`` is ``:memory:``. A node without ``data`` stores nothing, not even in memory."""
+        return self.data == MEMORY
+
 
 @set_module("orbit_net.node")
 @dataclass(frozen=True, slots=True)

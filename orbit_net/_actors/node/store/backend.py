@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.etcd.client import EtcdClient
-from orbit_net._actors.node.configuration.sections import MEMORY
 from orbit_net._actors.node.directories import etcd_arguments
 from orbit_net._actors.node.store.guard import StoreGuard
 from orbit_net._actors.node.store.record import has_recorded_identity
@@ -51,7 +50,7 @@ def store_kind(config: NodeConfig) -> StoreKind:
         return StoreKind.KEYSPACE if config.directory.kind == "raft" else StoreKind.ETCD
     if len(config.peers) > 1 or config.node.data is None:
         return StoreKind.NONE
-    return StoreKind.MEMORY if config.node.data == MEMORY else StoreKind.SQLITE
+    return StoreKind.MEMORY if config.node.in_memory else StoreKind.SQLITE
 
 
 def state_keys(config: NodeConfig) -> StateKeys:
