@@ -55,7 +55,7 @@ def _path_of(data: Any) -> Path:
         raise ConfigurationError("data must be the path of a folder: pass a connection string as shared_log=")
     try:
         if data not in ("", ":memory:"):  # an unset variable must not select the current folder
-            return Path(data).expanduser()
+            return Path(data).expanduser().absolute()
     except (TypeError, RuntimeError):  # no path, or no such home folder
         pass
     raise invalid_argument("data", data, "the path of a folder on a durable disk")

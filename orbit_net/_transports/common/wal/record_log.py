@@ -115,7 +115,11 @@ class RecordLog:
         random: Random | None = None,
         segment_bytes: int = _SEGMENT_BYTES,
     ) -> None:
-        self._directory = LogDirectory(Path(directory), files or LocalFiles())
+        files = files or LocalFiles()
+        path = Path(directory)
+        if isinstance(files, LocalFiles):
+            path = path.absolute()  # the program may change its working directory later
+        self._directory = LogDirectory(path, files)
         self._advice = advice
         self._random = random or SystemRandom()
         self._segment_bytes = segment_bytes
