@@ -23,7 +23,6 @@ from orbit_net._transports.transactions.postgres.participant import PostgresPart
 from orbit_net._transports.transactions.sending.grpc_transport import GrpcTransactionMessageSender, messenger_of
 from orbit_net._transports.transactions.serving.service import TransactionService
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
-from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
 from orbit_net._transports.transactions.transaction_id import reference_of
 from orbit_net.errors import ConfigurationError, TransactionRefused
 from orbit_net.server import ServerSettings
@@ -59,9 +58,10 @@ class TransactionNode(Openable):
     Args:
         node_id: This node's ID.
         resolver: Finds each actor's node and that node's address.
-        directory: Where the logs are stored. Without it they are kept in memory.
-        log: The coordinator's log, instead of the one in ``directory``.
-        votes: The participants' log, instead of the one in ``directory``.
+        directory: The folder of the logs. Without a log, the node cannot coordinate, and can host only a
+            :class:`PostgresParticipant`.
+        log: The coordinator's log, instead of the one in ``directory``. For a test, pass ``MemoryLog()``.
+        votes: The participants' log, instead of the one in ``directory``. For a test, pass ``MemoryVoteLog()``.
         config: Timeouts and limits of the coordinator.
         participant_config: Timeouts and limits of the participants.
         transport: Connection settings of the sender.
@@ -106,12 +106,11 @@ class TransactionNode(Openable):
         if shared_log is not None and any(each is not None for each in (directory, log, votes)):
             raise ConfigurationError("a node with shared_log stores nothing itself: omit directory, log and votes")
         self._resolver = resolver
-        folder = None if directory is None else Path(directory)
+        folder = None if directory is None else Path(directory).absolute()
         self._folder = folder if log is None or votes is None else None
-        if log is None:
-            log = MemoryLog() if folder is None else DiskLog(folder / "decisions")
-        if votes is None:
-            votes = MemoryVoteLog() if folder is None else DiskVoteLog(folder / "votes")
+        if folder is not None:
+            log = DiskLog(folder / "decisions") if log is None else log
+            votes = DiskVoteLog(folder / "votes") if votes is None else votes
         self.node_id = node_id
         self.sender = GrpcTransactionMessageSender(
             node_id,
@@ -158,7 +157,7 @@ class TransactionNode(Openable):
     def register(self, actor_type: str, behaviour: Behaviour | PostgresParticipant) -> None:
         """Register the transaction logic of an actor type on this node, or the database that has its data.
 
-        Raises :class:`ConfigurationError` if the type is already registered.
+        Raises :class:`ConfigurationError` if the type is already registered, or if its states would have no log.
         """
         instance("actor_type", actor_type, str, optional=False)
         recovery = self._branch_recovery

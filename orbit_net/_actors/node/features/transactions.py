@@ -15,7 +15,7 @@ from orbit_net._actors.node.features.homes_service import HomesService
 from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net.errors import InvocationFailed, StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import ListTransactionsResponse, OpenTransactionReport, ResolveTransactionResponse
-from orbit_net.transactions import DiskLog, DiskVoteLog, TransactionNode
+from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryLog, MemoryVoteLog, TransactionNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.proto.orbit.node import GetReportResponse, ListTransactionsRequest, ResolveTransactionRequest
-    from orbit_net.transactions import TransactionId
+    from orbit_net.transactions import DecisionLog, TransactionId, VoteLog
 
 
 _MAX_TRANSACTIONS: Final = 1_000
@@ -38,8 +38,11 @@ class TransactionFeature(Feature):
 
     def __init__(self, parts: NodeParts, operators: OperatorService) -> None:
         config, members, security = parts.config, parts.members, parts.config.security
-        decisions = votes = None
-        if config.folder is not None:
+        decisions: DecisionLog | None = None
+        votes: VoteLog | None = None
+        if config.node.in_memory:
+            decisions, votes = MemoryLog(), MemoryVoteLog()
+        elif config.folder is not None:
             folder = Path(config.folder, "transactions")
             decisions, votes = DiskLog(folder / "decisions"), DiskVoteLog(folder / "votes")
         tls: Any = parts.actor_parts.channels.loaded

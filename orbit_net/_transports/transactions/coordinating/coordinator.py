@@ -61,7 +61,8 @@ class TransactionCoordinator(Openable):
     Args:
         node_id: This node's ID, which participants query when they are in doubt.
         sender: Sends messages to participants. Votes arrive in its responses or through :meth:`receive`.
-        log: The decision log. The default is in memory; use :class:`DiskLog` to survive a restart.
+        log: The decision log, such as a :class:`DiskLog`. Without one, beginning a transaction raises
+            :class:`ConfigurationError`.
         config: Timeouts and limits.
         random: Source of transaction IDs and backoff jitter.
 

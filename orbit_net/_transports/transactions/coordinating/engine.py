@@ -49,7 +49,7 @@ from orbit_net._transports.transactions.sending.grpc_transport import manual_sta
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
 from orbit_net._transports.transactions.storage.journal import check_log
-from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog, without_log
 from orbit_net._transports.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
 from orbit_net.errors import (
     ConfigurationError,
@@ -119,6 +119,7 @@ class CoordinatorEngine(Openable):
         )
         self._dispatcher = Dispatcher(sender, self.driver, self.config)
         self._core.dispatcher = self._dispatcher
+        self._has_log = log is not None
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
         self._random = random
@@ -249,6 +250,8 @@ class CoordinatorEngine(Openable):
         votes = None if timeout is None else duration("timeout", timeout)
         await self.before_begin()
         self._check()
+        if not self._has_log:
+            raise without_log(f"{self.node_id} cannot coordinate transactions", "log=MemoryLog()")
         identity = self.new_id(previous_attempts)
         self._core.begin(identity, current_backend().clock(), votes)
         self.driver.nudge()

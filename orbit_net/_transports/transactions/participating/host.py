@@ -41,7 +41,7 @@ from orbit_net._transports.transactions.sending.grpc_transport import ask_coordi
 from orbit_net._transports.transactions.sending.manual import UNDECIDED
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
 from orbit_net._transports.transactions.storage.journal import check_log
-from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog, without_log
 from orbit_net._transports.transactions.transaction_id import NIL_UUID, as_text, find_id
 from orbit_net.errors import (
     ClusterError,
@@ -213,6 +213,7 @@ class ParticipantHost(Openable):
         on_state = partial(_warn_of_converted_key, set())
         self.core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed, on_state)
         self._sender = sender
+        self._has_log = log is not None
         self.log = MemoryVoteLog() if log is None else log
         self.driver: CoreDriver[VoteRecord] = CoreDriver(
             "a set of participants",
@@ -251,6 +252,8 @@ class ParticipantHost(Openable):
         if actor_type in self._behaviours:
             raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
         check_behaviour(behaviour)
+        if not self._has_log:
+            raise without_log(f"{self.node_id} cannot store the states of {actor_type!r}", "a MemoryVoteLog()")
         self._behaviours[actor_type] = behaviour
 
     # --- lifecycle -------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ class DurableParticipants(Openable):
     Args:
         node_id: This node's ID.
         sender: Used to query the coordinators of in-doubt transactions. Without it, they wait for a resend.
-        log: The vote log. The default is in memory; use :class:`DiskVoteLog` to survive a restart.
+        log: The vote log, such as a :class:`DiskVoteLog`. Without one, no type can be registered.
         config: Timeouts and limits.
     """
 
@@ -59,7 +59,8 @@ class DurableParticipants(Openable):
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
         """Register the transaction logic (:class:`Behaviour`) of an actor type.
 
-        Raises :class:`ConfigurationError` if the type is already registered, or if ``apply`` is ``async def``.
+        Raises :class:`ConfigurationError` without a log, for a type that is already registered, or if ``apply`` is
+        ``async def``.
         """
         self._host.register(actor_type, behaviour)
 

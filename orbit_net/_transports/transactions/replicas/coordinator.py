@@ -34,6 +34,7 @@ from orbit_net._transports.transactions.core.messages import Prepare, StateKind
 from orbit_net._transports.transactions.core.records import Decided, Failed
 from orbit_net._transports.transactions.replicas.core import ReplicaCore
 from orbit_net._transports.transactions.replicas.rounds import SILENCE, NotWritten, Rewound, Round, Sweep
+from orbit_net._transports.transactions.storage.log import MemoryLog
 from orbit_net._transports.transactions.transaction_id import TransactionId, family_of
 from orbit_net.errors import StorageError, TransactionAborted, TransactionInDoubt
 
@@ -81,7 +82,7 @@ class CoordinatorReplica(CoordinatorEngine):
         config: TransactionConfig | None = None,
         random: Random | None = None,
     ) -> None:
-        super().__init__(node_id, sender, config=config, random=random)
+        super().__init__(node_id, sender, log=MemoryLog(), config=config, random=random)  # the rounds store decisions
         self._shared_log = shared_log
         self._work = LoneSignal()
         self._core.on_work = self._work.set

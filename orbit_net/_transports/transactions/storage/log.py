@@ -20,6 +20,7 @@ from orbit_net._transports.transactions.core.records import (
     Undone,
     Voted,
 )
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -82,6 +83,15 @@ class VoteLog(Protocol):
 
     def close(self) -> None:
         """Close the transaction participants' log and release its resources."""
+
+
+def without_log(consequence: str, in_memory: str) -> ConfigurationError:
+    """Return the error of a node that has no log, with the argument ``in_memory`` that asks for one in memory."""
+    return ConfigurationError(
+        f"{consequence}: it has no log, so a restart would lose what it has acknowledged. Pass directory= to a "
+        "TransactionNode, a log on disk to one of its parts, or set node.data for an OrbitNode. For a test, ask for "
+        f"memory with {in_memory}, or with node.data = ':memory:'"
+    )
 
 
 @set_module("orbit_net.transactions")
