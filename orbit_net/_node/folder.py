@@ -1,21 +1,16 @@
-"""A node's data folder, which belongs to one name."""
+"""A node's data folder. Each log in it checks its own owner."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from orbit_net._base.log.escape import quoted
 from orbit_net._base.validation import invalid_argument
-from orbit_net._transports.common.folder_owner import store_owner, stored_owner
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.common.wal.folders import NODE, check_folder, raft_folder, transaction_folder
 from orbit_net.errors import ConfigurationError, StorageError
-
-if TYPE_CHECKING:
-    from orbit_net.model import NodeId
 
 
 class DataFolder:
@@ -26,22 +21,14 @@ class DataFolder:
         self.transactions = transaction_folder(self.path)
         self.raft = raft_folder(self.path)
 
-    def claim(self, node_id: NodeId) -> None:
-        """Give the folder a node's name. Blocks, and raises for another node's folder, or one of unknown files."""
-        owner = stored_owner(self.path) or stored_owner(self.transactions)
-        if owner is not None and owner != str(node_id):
-            raise ConfigurationError(
-                f"{self.path} belongs to the node {quoted(owner)}, not to {node_id}. Check name= and data=: each node "
-                "needs a folder of its own, and the same name at each start"
-            )
+    def check(self, *, has_logs: bool) -> None:
+        """Refuse the folder of an ``OrbitNode``, and a new one with unknown files if the node has logs. Blocks."""
         with suppress(OSError):  # the logs report a folder that is not accessible
             if (self.path / "homes" / "manifest").exists():
                 raise ConfigurationError(f"{self.path} belongs to an OrbitNode: open it with that, or check data=")
-            if owner is None and not (self.transactions.exists() or self.raft.exists()):
+            if has_logs and not (self.transactions.exists() or self.raft.exists()):
                 self._check_new()
             make_directory(self.path, LocalFiles())
-        if stored_owner(self.path) is None:
-            store_owner(self.path, node_id)
 
     def _check_new(self) -> None:
         try:

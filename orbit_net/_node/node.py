@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
@@ -238,7 +239,8 @@ class EmbeddedNode(Openable):
 
     async def _open_parts(self) -> None:
         if self._folder is not None:
-            await run_to_completion(self._folder.claim, self._topology.own)
+            has_logs = self._transactions is not None or self._group is not None
+            await run_to_completion(partial(self._folder.check, has_logs=has_logs))
         if self._transactions is not None:
             await self._transactions.open()
         if self._agreement is not None:

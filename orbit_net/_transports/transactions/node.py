@@ -13,7 +13,6 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
-from orbit_net._transports.common.folder_owner import check_owner
 from orbit_net._transports.common.wal.folders import TRANSACTIONS, check_folder
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator, engine_of
 from orbit_net._transports.transactions.participating.participants import DurableParticipants, host_of
@@ -49,7 +48,7 @@ class TransactionNode(Openable):
     ``settings=node.server_settings``.
 
     Enter the node with ``async with`` before the server listens: that recovers the logs, and migrates SQLite logs. A
-    directory with unknown files and no logs is rejected. One that another node has used logs a warning.
+    directory with unknown files and no logs is rejected. So are the logs of another node.
 
     The node refuses to open if the ``cached_owner`` of ``resolver`` places a stored state on another node; see
     :func:`move_states`. Actor types that the program places with ``node=`` are exempt. A static resolver that does not
@@ -212,8 +211,6 @@ class TransactionNode(Openable):
                 placement = PlacementCheck(self.node_id, self._resolver, Inventory(self.participants))
                 await placement.verify()  # before the coordinator resends its decisions to the wrong nodes
                 await self.coordinator.open()
-                if self._folder is not None:
-                    await run_to_completion(check_owner, self._folder, self.node_id)
                 placement.start()
                 self._start_scanning()
         except BaseException:

@@ -5,11 +5,14 @@ So Raft and two-phase commit both check the owner when they open a log.
 
 The file also has the log's ID, and counts only for that log: ``rm folder/*`` leaves it behind. A log without content
 has no owner, so a wrong name at the first start does no harm. 0.12.0 ignores the file, as its name starts with a dot.
+
+0.12.0 has written ``.node.json`` into the folder that contains a node's logs. It names the owner of an unmarked log.
 """
 
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import quoted
@@ -18,10 +21,13 @@ from orbit_net._transports.common.wal.files import with_remedy
 from orbit_net.errors import ConfigurationError, StorageError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from orbit_net._transports.common.wal.directory import LogDirectory
 
 OWNER: Final = ".owner.json"
 _FORMAT: Final = 1
+_FOLDER_OWNER: Final = ".node.json"
 
 
 def check_owner(directory: LogDirectory, log_id: int, node: str, *, is_empty: bool, may_adopt: bool = True) -> None:
@@ -38,16 +44,26 @@ def check_owner(directory: LogDirectory, log_id: int, node: str, *, is_empty: bo
         ConfigurationError: The log belongs to another node.
         StorageError: The file cannot be read or written.
     """
-    owner = read_owner(directory, log_id)
+    owner, source = read_owner(directory, log_id), directory.path / OWNER
     if owner == node:
         return
-    if owner is not None and not is_empty:
+    if owner is None and (found := _folder_owner(directory.path)) is not None:
+        owner, source = found
+    if owner not in (None, node) and not is_empty:
         raise ConfigurationError(
-            f"{directory.path} belongs to the node {quoted(owner)}, not to {node}. Check the node's name and its "
-            f"folder, and never start a node on a copy of another's. If it was renamed, delete {directory.path / OWNER}"
+            f"{directory.path} belongs to the node {quoted(str(owner))}, not to {node}. Check the node's name and its "
+            f"folder, and never start a node on a copy of another's. If it was renamed, delete {source}"
         )
-    if is_empty or may_adopt:
+    if is_empty or may_adopt or owner == node:
         write_owner(directory, log_id, node)
+
+
+def _folder_owner(log: Path) -> tuple[str, Path] | None:
+    """Return the name in the ``.node.json`` of a log's folder, with that file. 0.12.0 ignores a damaged one too."""
+    for path in (log / _FOLDER_OWNER, log.parent / _FOLDER_OWNER):
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            return str(read_json(path.read_text("utf-8-sig"))["node"]), path
+    return None
 
 
 def read_owner(directory: LogDirectory, log_id: int) -> str | None:

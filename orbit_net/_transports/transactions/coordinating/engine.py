@@ -47,7 +47,7 @@ from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.report import Report, ReportedParticipants
 from orbit_net._transports.transactions.sending.grpc_transport import manual_state
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
-from orbit_net._transports.transactions.storage.disk import DiskVoteLog
+from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
 from orbit_net._transports.transactions.storage.journal import check_log
 from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog, without_log
 from orbit_net._transports.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
@@ -106,6 +106,8 @@ class CoordinatorEngine(Openable):
         instance("config", config, TransactionConfig)
         if log is not None:
             check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
+        if isinstance(log, DiskLog):
+            log.belong_to(node_id)
         self.config = config or TransactionConfig()
         self._core = self._core_class(node_id, self.config)
         self._sender = sender

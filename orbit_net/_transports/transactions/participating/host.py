@@ -208,6 +208,8 @@ class ParticipantHost(Openable):
         instance("config", config, ParticipantConfig)
         if log is not None:
             check_log(log, "a VoteLog, such as DiskVoteLog(folder)", (DiskLog, MemoryLog))
+        if isinstance(log, DiskVoteLog):
+            log.belong_to(node_id)
         self.config = config or ParticipantConfig()
         self._behaviours: dict[str, Behaviour] = {}
         on_state = partial(_warn_of_converted_key, set())

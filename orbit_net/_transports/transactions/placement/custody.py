@@ -11,6 +11,7 @@ from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core.records import Stored
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog, local_directory
+from orbit_net._transports.transactions.storage.log import MemoryVoteLog
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -101,11 +102,21 @@ class Inventory:
         start_shared(self._tasks, task, *args)
 
 
+class _OfflineVotes(MemoryVoteLog):
+    def discard(self, actors: Collection[AddressableReference]) -> None:
+        """Remove the states of ``actors``, which no record can do."""
+        for actor in actors:
+            del self._states[actor]
+
+
 class OfflineVoteLog(DiskVoteLog):
     """The vote log of a stopped node, with the export and import that :class:`Custody` has for a running one.
 
     Each change blocks, and is one checkpoint. So it is atomic, and needs no record of its own.
     """
+
+    _votes: _OfflineVotes
+    _content_class = _OfflineVotes
 
     def _check_usable(self) -> None:
         """Accept a log that is part of an unfinished move."""
@@ -129,7 +140,6 @@ class OfflineVoteLog(DiskVoteLog):
 
     def discard(self, actors: Collection[AddressableReference]) -> None:
         """Remove the states of ``actors``. Their history stays, so that a duplicate cannot create them again."""
-        for actor in actors:
-            del self._votes._states[actor]  # noqa: SLF001 - no record removes a state
         if actors:
+            self._votes.discard(actors)
             self.checkpoint()

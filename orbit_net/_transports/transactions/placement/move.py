@@ -38,7 +38,6 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance
 from orbit_net._transports.common.directory.lookup import Lookup, check_resolver
-from orbit_net._transports.common.folder_owner import check_owner, stored_owner
 from orbit_net._transports.common.wal.folders import TRANSACTIONS, check_folder
 from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.placement.hosts_resolver import arguments_for_hosts
@@ -144,9 +143,17 @@ class _Folder:
         decisions = DiskLog(path / "decisions")
         logs.callback(self.votes.close)
         logs.callback(decisions.close)
-        stored = self.votes.load()
+        self.votes.belong_to(node)
+        decisions.belong_to(node)
+        try:
+            stored, decided = self.votes.load(), decisions.load()
+        except ConfigurationError as error:
+            raise StorageError(
+                f"cannot move states: {error}. To rename a node and move its states, list its folder under the old "
+                "name, and a new folder under the new name"
+            ) from error
         unfinished = [vote.transaction_id for vote in stored.votes]
-        unfinished += [record.transaction_id for record in decisions.load().decisions]
+        unfinished += [record.transaction_id for record in decided.decisions]
         if unfinished:
             raise StorageError(
                 f"cannot move states: {node} has unfinished transactions, such as {unfinished[0]}. Run the nodes as "
@@ -154,7 +161,6 @@ class _Folder:
                 "End those of a lost coordinator with participants.resolve(), and those in coordinator.refused_commits "
                 "with coordinator.forget()"
             )
-        check_owner(path, node)
         self.states = stored.states
         self.mark: dict[str, int] = read_mark(self.votes_path / MOVING, dict) or {}
         self.pinned: list[str] = read_mark(self.votes_path / PINNED, list) or []
@@ -186,12 +192,6 @@ def _check_path(node: NodeId, path: Path, *, is_new: bool) -> None:
         raise StorageError(
             f"cannot move states: {path} lacks the transaction logs of {node}. Check the path and its volume; if the "
             "node has never had a folder, list it in new="
-        )
-    owner = stored_owner(path)
-    if owner is not None and owner != str(node):
-        raise StorageError(
-            f"cannot move states: {path} belongs to {quoted(owner)}, not to {node}. To rename a node, list its folder "
-            "under the old name, and a new folder under the new name"
         )
 
 

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.records import Stored, StoredDecisions, VoteRecord
     from orbit_net._transports.transactions.storage.encoding import AnyRecord
     from orbit_net._transports.transactions.storage.format1 import Tables
+    from orbit_net.model import NodeId
 
 
 _PIECE: Final = 64
@@ -127,6 +128,8 @@ class _DiskRecords:
         self._database = path.with_suffix(".db") if path.name == kind.name else None
         self._is_migrated = False
         self._lock = Lock()  # a checkpoint must see the contents between two batches
+        self._owner: str | None = None
+        self._is_adoption_due = False
 
     def _read(self) -> None:
         """Recover the contents. Raises :class:`StorageError`, or :class:`StorageCorrupted` for corruption."""
@@ -145,9 +148,22 @@ class _DiskRecords:
                 for batch in batches:
                     self._replay(batch.records)
             self._migrate()
+            self._check_owner()
         except BaseException:
             self.close()
             raise
+
+    def _check_owner(self) -> None:
+        """Refuse another node's log. An unmarked one is adopted by a write, so a start under a wrong name is harmless."""
+        if self._owner is not None:
+            is_empty = all(isinstance(record, Opened) for record in self._content.records())
+            self._log.check_owner(self._owner, is_empty=is_empty, may_adopt=False)
+            self._is_adoption_due = not is_empty
+
+    def _adopt(self) -> None:
+        assert self._owner is not None
+        self._log.check_owner(self._owner, is_empty=False)
+        self._is_adoption_due = False
 
     def _check_usable(self) -> None:
         """Raise :class:`StorageError` if the log, which is now locked, must not be used."""
@@ -193,9 +209,20 @@ class _DiskRecords:
 
     def _write(self, records: Sequence[AnyRecord]) -> None:
         self.writes += 1
+        if self._is_adoption_due:
+            self._adopt()
         with self._lock:
             self._log.append([encode_record(record) for record in records])
             self._content.write(records)
+
+    def belong_to(self, node_id: NodeId) -> None:
+        """Have :meth:`load` raise :class:`ConfigurationError` for another node's log. A node calls this itself."""
+        self._owner = str(node_id)
+
+    @property
+    def directory(self) -> Path | None:
+        """The log's directory, or None in a simulated file system."""
+        return self._log.path if isinstance(self._files, LocalFiles) else None
 
     @property
     def log_id(self) -> int:
@@ -279,8 +306,10 @@ class DiskVoteLog(_DiskRecords):
     log ``votes.db`` beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
     """
 
+    _content_class = MemoryVoteLog
+
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
-        self._votes = MemoryVoteLog()
+        self._votes = self._content_class()
         super().__init__(self._votes, directory, _VOTES, files, random)
 
     def load(self) -> Stored:
@@ -306,6 +335,4 @@ def is_built_in(log: object) -> bool:
 
 def local_directory(log: object) -> Path | None:
     """Return the directory of a vote log on the local file system, or None for any other log."""
-    if isinstance(log, DiskVoteLog) and isinstance(log._files, LocalFiles):  # noqa: SLF001 - same module
-        return log._log.path  # noqa: SLF001 - same module
-    return None
+    return log.directory if isinstance(log, DiskVoteLog) else None
