@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._base.validation import Timeout
-    from orbit_net._node.claims.client import ClaimClient
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net.raft import IncrementalStateMachine, StateMachine
     from orbit_net.security import ClusterSecurity
 

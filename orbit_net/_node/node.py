@@ -18,15 +18,15 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
-from orbit_net._node.claims.client import ClaimClient
-from orbit_net._node.claims.peer_check import check_peer
-from orbit_net._node.claims.service import ClaimService
 from orbit_net._node.folder import DataFolder
+from orbit_net._node.peer_check import check_peer
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.topology import read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
 from orbit_net._transports.health import OrbitHealthService
+from orbit_net._transports.transactions.claims.client import ClaimClient
+from orbit_net._transports.transactions.claims.service import ClaimService
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 from orbit_net.model import NodeId
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from os import PathLike
     from types import TracebackType
 
-    from orbit_net._node.claims.agreement import Agreement
     from orbit_net._node.group import GroupMember
+    from orbit_net._transports.transactions.claims.agreement import Agreement
     from orbit_net.interceptor import Interceptor
     from orbit_net.proto.orbit.shared import InvocationRequestProto
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit_net._base.validation import invalid_argument
-from orbit_net._node.claims.agreement import Agreement
+from orbit_net._transports.transactions.claims.agreement import Agreement
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
 from orbit_net._transports.transactions.placement.hosts_resolver import resolver_of
 from orbit_net.errors import ConfigurationError
@@ -14,10 +14,10 @@ from orbit_net.transactions import PostgresParticipant, TransactionNode
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit_net._node.claims.client import ClaimClient
-    from orbit_net._node.claims.service import ClaimService
     from orbit_net._node.folder import DataFolder
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.client import ClaimClient
+    from orbit_net._transports.transactions.claims.service import ClaimService
     from orbit_net.security import ClusterSecurity
     from orbit_net.transactions import Behaviour
 

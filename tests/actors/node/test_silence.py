@@ -42,7 +42,7 @@ CONNECTIONS = {
     "_transports/streams/link.py": ["Actor links"],
     "_actors/actor_node.py": ["Requests beside the links"],
     "_actors/etcd/client.py": ["Directory", "State in etcd or the key space"],
-    "_node/claims/client.py": ["Claims"],
+    "_transports/transactions/claims/client.py": ["Claims"],
     "_actors/homes/directory.py": ["Homes"],
     "_actors/keyspace/server.py": ["Key space forwarding"],
     "_actors/node/client/cluster_client.py": ["`connect()`"],

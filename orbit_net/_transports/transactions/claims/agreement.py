@@ -21,8 +21,8 @@ import anyio.lowlevel
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.escape import printable
-from orbit_net._node.claims.claim import Claim
-from orbit_net._node.claims.client import TIMEOUT
+from orbit_net._transports.transactions.claims.claim import Claim
+from orbit_net._transports.transactions.claims.client import TIMEOUT
 from orbit_net._transports.transactions.participating.log_check import has_other_log
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.placement.custody import Custody
@@ -33,10 +33,10 @@ from orbit_net.errors import ConfigurationError, OrbitError, RpcError, Transacti
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._node.claims.client import ClaimClient
-    from orbit_net._node.claims.service import ClaimService
     from orbit_net._node.topology import Topology
     from orbit_net._transports.common.directory.static import StaticNodeResolver
+    from orbit_net._transports.transactions.claims.client import ClaimClient
+    from orbit_net._transports.transactions.claims.service import ClaimService
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.transactions import TransactionNode

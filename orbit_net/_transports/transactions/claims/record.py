@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Protocol
 import anyio
 
 from orbit_net._base.aio.threads import run_to_completion
-from orbit_net._node.claims.rules import Judge
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
+from orbit_net._transports.transactions.claims.rules import Judge
 from orbit_net._transports.transactions.storage.hosts import read_hosts, write_hosts
 from orbit_net.errors import StorageError
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from orbit_net._node.claims.claim import Claim
     from orbit_net._node.folder import DataFolder
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.claim import Claim
     from orbit_net._transports.transactions.storage.hosts import Host
 
 

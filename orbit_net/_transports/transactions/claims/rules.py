@@ -22,7 +22,7 @@ from orbit_net._transports.transactions.storage.hosts import Host
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from orbit_net._node.claims.claim import Claim
+    from orbit_net._transports.transactions.claims.claim import Claim
 
 
 @dataclass(frozen=True, slots=True)

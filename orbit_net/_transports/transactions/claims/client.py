@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import anyio
 
 from orbit_net._base.log.rate_limit import LogRateLimiter
-from orbit_net._node.claims.claim import claim_to_proto
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._transports.common.silence import PeerKind, noticing_silence
+from orbit_net._transports.transactions.claims.claim import claim_to_proto
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.embedded import Route
@@ -24,8 +24,8 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._node.claims.claim import Claim
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.claim import Claim
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.embedded import NodeDescription
     from orbit_net.security import ClusterSecurity

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._node.claims.claim import claim_from_proto
 from orbit_net._transports.common.auth.member_gate import MemberGate
+from orbit_net._transports.transactions.claims.claim import claim_from_proto
 from orbit_net.errors import DecodeError, StorageError
 from orbit_net.proto.orbit.embedded import ClaimResponse, NodeDescription
 from orbit_net.proto.orbit.embedded.services import ClaimServiceBase
@@ -18,9 +18,9 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from orbit_net._node.claims.record import ClaimRecord
     from orbit_net._node.folder import DataFolder
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.record import ClaimRecord
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.embedded import Claim, Route
     from orbit_net.security import ClusterSecurity
@@ -45,7 +45,7 @@ class ClaimService(ClaimServiceBase):
     @cached_property
     def record(self) -> ClaimRecord:
         """The claims that this node has accepted."""
-        from orbit_net._node.claims.record import ClaimRecord  # noqa: PLC0415 - only beside transactions
+        from orbit_net._transports.transactions.claims.record import ClaimRecord  # noqa: PLC0415 - only beside transactions
 
         return ClaimRecord(self._topology, self._storage)
 

@@ -13,8 +13,8 @@ from orbit_net.errors import OrbitError, RpcError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._node.claims.client import ClaimClient
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net.model import NodeId
 
 _FIRST_PAUSE: Final = 1.0
