@@ -25,7 +25,7 @@ from orbit_net._node.topology import read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
 from orbit_net._transports.health import OrbitHealthService
-from orbit_net._transports.transactions.claims.client import ClaimClient
+from orbit_net._transports.transactions.claims.client import ClaimClient, channels_for
 from orbit_net._transports.transactions.claims.service import ClaimService
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
@@ -63,7 +63,7 @@ class EmbeddedNode(Openable):
     the node stops listening, and the block is cancelled and raises that error.
 
     A node with a new folder uses its built-in participants only once all its peers have responded. If one knows of
-    another folder or other ``hosts``, entering the context or the block raises :class:`ConfigurationError`.
+    another folder, a newer copy or other ``hosts``, the context or its block raises :class:`ConfigurationError`.
 
     Args:
         name: This node's name.
@@ -84,8 +84,8 @@ class EmbeddedNode(Openable):
         authenticate: An interceptor such as ``BearerAuthentication``, also for your own services. Health checks and the
             peers' calls of the transports skip it. It needs ``security``.
         listen: Where to listen, if not on the node's address in ``peers``.
-        replaces: The ID of a lost folder, from the error that a start without it raises, or several with commas. The
-            node's built-in participants then start from their initial state. It has no effect on a later loss.
+        replaces: The ID from the error about a new or older folder, or several with commas. It accepts the loss of what
+            that folder lacks, and has no effect on a later loss.
 
     Example::
 
@@ -122,7 +122,7 @@ class EmbeddedNode(Openable):
         self._folder = storage if isinstance(storage, DataFolder) else None
         self._has_shared_log = shared_log is not None
         self._listen = listen or peers[name]
-        self._client = ClaimClient(topology, security)
+        self._client = ClaimClient(topology, channels_for(topology.own, security))
         self._tasks = TaskOwner("a node")
         self._is_interrupted = False
         self._failure: OrbitError | None = None
@@ -137,10 +137,13 @@ class EmbeddedNode(Openable):
         if security is not None and security.secret is not None:
             services.append(security.service)
         if storage is not None:
-            claims = ClaimService(topology, storage, security)
-            services.append(claims)
             if has_transactions:
-                services.append(self._add_transactions(storage, participants or {}, security, claims, replaces))
+                claims = self._add_transactions(storage, participants or {}, security, replaces)
+                services.append(self.transactions.service)
+            else:
+                assert isinstance(storage, DataFolder)
+                claims = ClaimService(topology, lambda: storage.transactions / "votes", security)
+                services.append(claims)
             if state_machine is not None:
                 services.append(self._add_raft(state_machine, security, claims))
         if invoke is not None:
@@ -153,21 +156,14 @@ class EmbeddedNode(Openable):
         storage: DataFolder | str,
         participants: Mapping[str, Behaviour | PostgresParticipant],
         security: ClusterSecurity | None,
-        claims: ClaimService,
         replaces: str | None,
-    ) -> object:
+    ) -> ClaimService:
         from orbit_net._node.transactions import assemble_transactions  # noqa: PLC0415 - only if used
 
         self._transactions, self._agreement = assemble_transactions(
-            self._topology,
-            storage,
-            participants,
-            security=security,
-            service=claims,
-            client=self._client,
-            replaces=replaces,
+            self._topology, storage, participants, security=security, replaces=replaces
         )
-        return self._transactions.service
+        return self._agreement.service
 
     def _add_raft(
         self, machine: StateMachine | IncrementalStateMachine, security: ClusterSecurity | None, claims: ClaimService
@@ -243,8 +239,6 @@ class EmbeddedNode(Openable):
             await run_to_completion(partial(self._folder.check, has_logs=has_logs))
         if self._transactions is not None:
             await self._transactions.open()
-        if self._agreement is not None:
-            await self._agreement.start()
         if self._group is not None:
             await self._group.open()
 
@@ -263,9 +257,8 @@ class EmbeddedNode(Openable):
         if self._transactions is not None or self._group is not None:
             for peer in self._topology.others:
                 self._tasks.start_soon(check_peer, self._topology, self._client, peer)
-        if self._transactions is not None and self._agreement is not None:
+        if self._transactions is not None:
             self._tasks.start_soon(self._stop_on_failure, self._transactions.wait_stopped)
-            self._tasks.start_soon(self._stop_on_failure, self._agreement.run)
         if self._group is not None:
             self._tasks.start_soon(self._stop_on_failure, self._group.raft.wait_stopped)
             self._tasks.start_soon(self._stop_on_failure, self._group.run)

@@ -21,6 +21,7 @@ class Topology:
     addresses: Mapping[NodeId, TcpAddress]
     voters: tuple[NodeId, ...]
     hosts: Mapping[str, tuple[NodeId, ...]]
+    is_fixed: bool = True
 
     @property
     def others(self) -> list[NodeId]:
@@ -31,6 +32,10 @@ class Topology:
     def hosted_types(self) -> list[str]:
         """The actor types that this node hosts."""
         return [actor_type for actor_type, nodes in self.hosts.items() if self.own in nodes]
+
+    async def target_of(self, peer: NodeId) -> str:
+        """Return a peer's channel target."""
+        return str(self.addresses[peer])
 
 
 def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: Any, *, has_raft: bool) -> Topology:

@@ -62,14 +62,16 @@ async def test_lost_folder_is_refused_until_it_is_replaced_and_then_the_old_one_
     peers = peers_named("a", "b")
     await pay_once(peers, tmp_path, ON_A, **options)
     async with host("b", peers, tmp_path, ON_A, **options):
-        with pytest.raises(ConfigurationError, match="Check data= and its volume") as refusal:
+        with pytest.raises(ConfigurationError, match="Check its path and volume") as refusal:
             await host("a", peers, tmp_path / "new", ON_A, **options).open()
         [lost] = re.findall("replaces='(.*)'", str(refusal.value))
         async with host("a", peers, tmp_path / "new", ON_A, replaces=f" {lost.upper()}\n", **options) as node:
             assert node.transactions.state(ANN) == 100
-        for root in (tmp_path / "third", tmp_path):
+        with pytest.raises(ConfigurationError, match="remove that argument"):
+            await host("a", peers, tmp_path, ON_A, replaces=lost, **options).open()
+        for root, replaces in ((tmp_path / "third", lost), (tmp_path, None)):
             with pytest.raises(ConfigurationError, match="another folder"):
-                await host("a", peers, root, ON_A, replaces=lost, **options).open()
+                await host("a", peers, root, ON_A, replaces=replaces, **options).open()
 
 
 @pytest.mark.usefixtures("impatient")
@@ -202,7 +204,7 @@ async def test_mistyped_folder_after_a_move_is_noticed_between_the_parts_and_a_n
     await pay_once({"a": peers["a"]}, tmp_path, ON_A)
     await move_states({name: tmp_path / name for name in peers}, ON_BOTH, new=["b"])
     async with old("a", peers, tmp_path):
-        with pytest.raises(ConfigurationError, match=r"move_states\(\) has put its states"):
+        with pytest.raises(ConfigurationError, match="in another folder"):
             async with new("b", peers, tmp_path / "mistyped"):
                 pass
         async with new("b", peers, tmp_path):

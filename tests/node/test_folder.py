@@ -28,12 +28,11 @@ def node_with(part, name, folder):
     return EmbeddedNode(name, peers_named(name), data=folder, **{key: make() for key, make in PARTS[part].items()})
 
 
-@pytest.mark.parametrize("part", PARTS)
-async def test_node_refuses_the_folder_of_another_name(tmp_path, part):
-    async with node_with(part, "web-1", tmp_path):
-        assert (tmp_path / ".node.json").read_text() == '{"format": 1, "node": "default:web-1"}'
+async def test_node_refuses_the_folder_of_another_name(tmp_path):
+    async with node_with("transactions", "web-1", tmp_path) as node:
+        await change(node, ANN)
     with pytest.raises(ConfigurationError, match="belongs to the node 'default:web-1'"):
-        await node_with(part, "web-2", tmp_path).open()
+        await node_with("transactions", "web-2", tmp_path).open()
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -63,13 +62,6 @@ async def test_folder_of_an_orbit_node_is_refused(tmp_path):
     async with OrbitNode(NodeConfig(node=NodeSettings(name="a", listen="127.0.0.1:0", data=str(tmp_path)))):
         pass
     with pytest.raises(ConfigurationError, match="belongs to an OrbitNode"):
-        await node_with("transactions", "a", tmp_path).open()
-
-
-async def test_folder_of_another_bare_node_is_refused(tmp_path):
-    async with TransactionNode(NodeId("b"), StaticNodeResolver([]), directory=tmp_path / "transactions"):
-        pass
-    with pytest.raises(ConfigurationError, match="default:b"):
         await node_with("transactions", "a", tmp_path).open()
 
 

@@ -18,6 +18,7 @@ from orbit_net.transactions import (
     TransactionService,
     VoteKind,
 )
+from support.tx_logs import memory_logs
 
 APP = orbit.NodeId("app")
 CHECKING = orbit.AddressableReference("b", orbit.StringKey("checking"))
@@ -136,7 +137,7 @@ class World:
                 service = TransactionService(node_id, self.registry)
             else:
                 pool = await stack.enter_async_context(self.pool(options.pop("transport", None)))
-                node = self.nodes[name] = TransactionNode(node_id, resolver, pool=pool, **options)
+                node = self.nodes[name] = TransactionNode(node_id, resolver, pool=pool, **memory_logs(**options))
                 node.register(actor_type, self.account)
                 await stack.enter_async_context(node)
                 service = node.service

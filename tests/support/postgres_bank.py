@@ -19,6 +19,7 @@ from orbit_net.transactions import (
 from support.etcd_server import free_ports
 from support.postgres_server import PASSWORD, postgres
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 
 BANK = NodeId("bank")
 DRIVERS = ("string", "pg8000", "psycopg")
@@ -137,7 +138,7 @@ async def nodes(connect, apply=change, *, shops=0, directory=None, config=FAST, 
     bank = TransactionNode(BANK, resolver, directory=directory, config=config)
     bank.register("Account", PostgresParticipant(connect, apply, **options))
     bank.register("Counter", Counter())
-    running = [bank, *(TransactionNode(name, resolver, config=config) for name in names[1:])]
+    running = [bank, *(TransactionNode(name, resolver, config=config, **memory_logs()) for name in names[1:])]
     async with AsyncExitStack() as stack:
         for node in running:
             await stack.enter_async_context(node)

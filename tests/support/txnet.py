@@ -13,6 +13,7 @@ from orbit_net.server import Server
 from orbit_net.testing import MemoryNetwork
 from orbit_net.transactions import ParticipantConfig, TransactionConfig, TransactionNode
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 
 FAST = TransactionConfig(timeout=5.0, completion_timeout=5.0, resend_initial=0.02, resend_max=0.2)
 CURIOUS = ParticipantConfig(ask_initial=0.02, ask_max=0.2)
@@ -91,7 +92,9 @@ class Bank:
             async with ConnectionPool(TRANSPORT, connector=self.wires.connect, breaker=self._breaker, **proof) as pool:
                 options = {"config": FAST, "participant_config": CURIOUS, "security": security} | self._options
                 resolver = StaticNodeResolver(self.infos)
-                node = TransactionNode(NodeId(name), resolver, log=log, votes=votes, pool=pool, **options)
+                node = TransactionNode(
+                    NodeId(name), resolver, **memory_logs(log=log, votes=votes, pool=pool, **options)
+                )
                 node.register(f"Account-{name}", BankAccount())
                 services = [Legacy(node.service) if self._legacy else node.service]
                 services += [security.service] if security else []

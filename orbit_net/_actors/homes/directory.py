@@ -345,9 +345,23 @@ class HomeDirectory:
         while self._holds:
             await self._changed.wait()
 
+    def must_wait(self, actor: AddressableReference, transaction_id: TransactionId | None) -> bool:
+        """Return whether the log has yet to be verified."""
+        return not self.verified
+
+    async def wait_for(self, actor: AddressableReference, transaction_id: TransactionId | None) -> None:
+        """Wait as :meth:`wait_verified` does."""
+        await self.wait_verified()
+
     def check_state(self, actor: AddressableReference) -> None:
-        """Raise like :meth:`check_log`. A program may read any actor's state, which is initial on other nodes."""
+        """Raise like :meth:`check_log`, and for an actor that is neither stored nor at home here."""
         self.check_log()
+        shards = shards_of(actor, self._view.homes)
+        if shards and self._owned.isdisjoint(shards) and not self.custody.has_state(actor):
+            raise TransactionRefused(
+                f"{actor} does not belong on {self.node_id}: read it with coordinator.snapshot(), which works on any "
+                "node"
+            )
 
     def check_log(self) -> None:
         """Raise :class:`TransactionRefused` unless a state that the log lacks is an initial state."""

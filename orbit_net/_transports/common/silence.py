@@ -64,7 +64,7 @@ connections from ``[transport]``. Other components take the settings that are na
   - Used for: checking a peer's status and reachability.
   - Peer: node.
 - Claims:
-  - Used for: an embedded node's checks of its folder, with a new connection for each call.
+  - Used for: a node's checks of its folder, with a new connection for each call.
   - Peer: node.
 - Raft:
   - Used for: Raft messages.

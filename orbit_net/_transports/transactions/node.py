@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -13,17 +14,23 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._transports.common.directory.static import StaticNodeResolver
 from orbit_net._transports.common.wal.folders import TRANSACTIONS, check_folder
+from orbit_net._transports.transactions.claims.agreement import Agreement
+from orbit_net._transports.transactions.claims.claim import lost_ids
+from orbit_net._transports.transactions.claims.peers import ListedPeers
+from orbit_net._transports.transactions.claims.service import ClaimService
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator, engine_of
 from orbit_net._transports.transactions.participating.participants import DurableParticipants, host_of
 from orbit_net._transports.transactions.placement.check import PlacementCheck
 from orbit_net._transports.transactions.placement.custody import Inventory
+from orbit_net._transports.transactions.placement.hosts_resolver import FixedResolver
 from orbit_net._transports.transactions.postgres.participant import PostgresParticipant
 from orbit_net._transports.transactions.sending.grpc_transport import GrpcTransactionMessageSender, messenger_of
-from orbit_net._transports.transactions.serving.service import TransactionService
-from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
+from orbit_net._transports.transactions.serving.service import TransactionService, wiring_of
+from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
 from orbit_net._transports.transactions.transaction_id import reference_of
-from orbit_net.errors import ConfigurationError, TransactionRefused
+from orbit_net.errors import ConfigurationError, OrbitError, TransactionRefused
 from orbit_net.server import ServerSettings
 
 if TYPE_CHECKING:
@@ -51,8 +58,12 @@ class TransactionNode(Openable):
     directory with unknown files and no logs is rejected. So are the logs of another node.
 
     The node refuses to open if the ``cached_owner`` of ``resolver`` places a stored state on another node; see
-    :func:`move_states`. Actor types that the program places with ``node=`` are exempt. A static resolver that does not
-    list this node yet is checked later, and an error is logged.
+    :func:`move_states`. Actor types that the program places with ``node=`` are exempt. A resolver that is filled later
+    is checked before the first vote.
+
+    With a :class:`~orbit_net.directory.StaticNodeResolver`, the listed nodes record each other's folders. A node with a
+    new folder uses its built-in participants only once all of them have responded. If one knows of another folder, a
+    newer copy or other hosts, entering the node or :meth:`wait_stopped` raises :class:`ConfigurationError`.
 
     Args:
         node_id: This node's ID.
@@ -73,6 +84,8 @@ class TransactionNode(Openable):
         shared_log: The connection string of a PostgreSQL database for the coordinator's log, which needs the extra
             ``postgres``. Several processes may then share the node's ID and address. They have no ``directory``, and
             can host only a :class:`PostgresParticipant`.
+        replaces: The ID from the error about a new or older folder, or several with commas. It accepts the loss of what
+            that folder lacks, and has no effect on a later loss.
 
     Example::
 
@@ -101,10 +114,10 @@ class TransactionNode(Openable):
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         security: ClusterSecurity | None = None,
         shared_log: str | None = None,
+        replaces: str | None = None,
     ) -> None:
         if shared_log is not None and any(each is not None for each in (directory, log, votes)):
             raise ConfigurationError("a node with shared_log stores nothing itself: omit directory, log and votes")
-        self._resolver = resolver
         folder = None if directory is None else Path(directory).absolute()
         self._folder = folder if log is None or votes is None else None
         if folder is not None:
@@ -138,12 +151,24 @@ class TransactionNode(Openable):
             security=security,
         )
         """The gRPC service that other nodes call. It also lists and resolves the transactions that are in doubt."""
-        self._branch_recovery = self.service._branch_recovery  # noqa: SLF001 - not public
+        wiring, host, messenger = wiring_of(self.service), host_of(self.participants), messenger_of(self.sender)
+        assert messenger is not None
+        self._branch_recovery = wiring.recovery
         if shared_log is not None:
-            host_of(self.participants).is_on_replica = True
-            messenger = messenger_of(self.sender)
-            assert messenger is not None
-            messenger.deliver_in_process(self.service._broadcast_in_process)  # noqa: SLF001
+            host.is_on_replica = True
+            messenger.deliver_in_process(wiring.broadcast_in_process)
+        self._placement = PlacementCheck(node_id, resolver, Inventory(self.participants))
+        self._agreement: Agreement | None = None
+        lost = lost_ids(replaces)
+        if isinstance(resolver, StaticNodeResolver) and (shared_log or local_directory(votes)):
+            peers = ListedPeers(node_id, resolver, is_fixed=isinstance(resolver, FixedResolver))
+            claims = ClaimService(peers, shared_log or partial(_directory_of, votes), security)
+            wiring.further_handlers = claims.__mapping__()
+            self._agreement = Agreement(peers, host, messenger, self._placement, claims, lost)
+        elif lost:
+            raise ConfigurationError("replaces needs a node with a folder and a StaticNodeResolver: omit it")
+        self._admission = self._agreement or self._placement
+        host.admit_with(self._admission)
         self._opened = False
         self._has_started = False
         self._stopped = Signal()
@@ -178,7 +203,7 @@ class TransactionNode(Openable):
         self._branch_recovery.start_scanning(host_of(self.participants).driver.tasks)
 
     def state(self, reference: AddressableReference) -> Any:
-        """Return the committed state of an actor of this node."""
+        """Return the committed state of an actor of this node. Raises :class:`TransactionRefused` for another's."""
         databases = self._branch_recovery.databases
         if databases is not None and self.participants.find(reference) is None and databases.find(reference):
             raise TransactionRefused(f"{reference} has its data in a database: query that instead")
@@ -191,8 +216,8 @@ class TransactionNode(Openable):
 
         Raises:
             StorageError: A log cannot be opened.
-            ConfigurationError: The resolver places a stored state on another node, another node reports that a move has
-                put this node's states into another folder, or the database of a :class:`PostgresParticipant` responds
+            ConfigurationError: A log is another node's, the resolver places a stored state on another node, another
+                node objects to this one's folder or hosts, or the database of a :class:`PostgresParticipant` responds
                 but cannot be used.
         """
         self._bind_loop()
@@ -208,10 +233,13 @@ class TransactionNode(Openable):
                     await self._branch_recovery.databases.check()
                 await self.sender.open()
                 await self.participants.open()
-                placement = PlacementCheck(self.node_id, self._resolver, Inventory(self.participants))
-                await placement.verify()  # before the coordinator resends its decisions to the wrong nodes
+                is_in_custody = host_of(self.participants).admission is not self._admission
+                if not is_in_custody:
+                    await self._placement.verify()  # before the coordinator resends its decisions to the wrong nodes
+                    self._placement.start()
                 await self.coordinator.open()
-                placement.start()
+                if self._agreement is not None:
+                    await self._agreement.start()
                 self._start_scanning()
         except BaseException:
             await self.aclose()
@@ -220,13 +248,13 @@ class TransactionNode(Openable):
         return self
 
     async def wait_stopped(self) -> None:
-        """Wait until the node is closed or one of its logs has failed, after which only a restart helps.
+        """Wait until the node is closed or has failed, after which only a restart helps.
 
         With ``server.serve(address, background=[node.wait_stopped])``, such a failure drains and ends the server.
 
         Raises:
             StorageError: The coordinator's or the participants' log failed.
-            ConfigurationError: The node was not opened.
+            ConfigurationError: Another node objects to its folder or hosts, or the node was not opened.
         """
         await anyio.lowlevel.checkpoint()
         self._check_loop("a transaction node")
@@ -235,11 +263,16 @@ class TransactionNode(Openable):
         drivers = engine_of(self.coordinator).driver, host_of(self.participants).driver
         for driver in drivers:
             driver.stopped = self._stopped
-        while all(driver.serving for driver in drivers):  # an outage of a shared log is no stop
+        # An outage of a shared log is no stop.
+        while all(driver.serving for driver in drivers) and self._objection is None:
             await self._stopped.wait()
-        failure = self.coordinator.failure or self.participants.failure
+        failure = self.coordinator.failure or self.participants.failure or self._objection
         if failure is not None:
             raise failure
+
+    @property
+    def _objection(self) -> OrbitError | None:
+        return None if self._agreement is None else self._agreement.failure
 
     async def aclose(self) -> None:
         """Close the node's transaction coordinator, participants and message sender, in this order."""
@@ -254,6 +287,13 @@ class TransactionNode(Openable):
 
     def __repr__(self) -> str:
         return f"<TransactionNode {self.node_id}: {self.coordinator!r}, {self.participants!r}>"
+
+
+def _directory_of(votes: VoteLog | None) -> Path:
+    """Return the directory of a log on disk. That of a migrated one is known only once it is open."""
+    directory = local_directory(votes)
+    assert directory is not None
+    return directory
 
 
 def _replica(

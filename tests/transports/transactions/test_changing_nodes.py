@@ -10,22 +10,20 @@ import anyio
 import pytest
 
 from orbit_net import orbit_rs as orbit
-from orbit_net._transports.common.wal import LocalFiles
+from orbit_net._transports.common.wal import files
 from orbit_net._transports.transactions.core.records import Decided
-from orbit_net._transports.transactions.participating import log_check
-from orbit_net._transports.transactions.storage.hosts import read_hosts
+from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import (
     ConfigurationError,
-    NetworkError,
     StorageError,
     TransactionAborted,
     TransactionRefused,
 )
 from orbit_net.server import Server
-from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryVoteLog, TransactionNode, VoteKind, move_states
+from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryVoteLog, TransactionNode, move_states
 from support.settle import until
-from support.timeouts import HANG
+from support.tx_logs import memory_logs
 
 pytestmark = pytest.mark.anyio
 
@@ -69,7 +67,7 @@ def folders(root, names):
 
 
 def node_in(root, name, resolver, **options):
-    node = TransactionNode(orbit.NodeId(name), resolver, directory=root and root / name, **options)
+    node = TransactionNode(orbit.NodeId(name), resolver, **memory_logs(directory=root and root / name, **options))
     node.register("Account", Balance())
     return node
 
@@ -84,6 +82,16 @@ async def cluster(root, names, wrap=lambda resolver: resolver, **options):
             [address] = await server.listen("127.0.0.1:0")
             resolver.add(entry(name, int(address.rpartition(":")[2])))
         yield node
+
+
+@asynccontextmanager
+async def beside_b(root, wrap=lambda resolver: resolver):
+    """Run the node a, which lists a second host that responds, but records no claims."""
+    async with Server([]) as server:
+        [address] = await server.listen("127.0.0.1:0")
+        resolver = StaticNodeResolver([entry("a"), entry("b", int(address.rpartition(":")[2]))])
+        async with node_in(root, "a", wrap(resolver)) as node:
+            yield node
 
 
 async def pay(root, names, accounts=ACCOUNTS, amount=100, **options):
@@ -153,7 +161,7 @@ async def test_resolver_that_assigns_on_lookup_is_not_called(tmp_path, wrap):
             return assigned.setdefault(reference, (A, B)[len(assigned) % 2])
 
     for _ in range(2):
-        async with node_in(tmp_path, "a", wrap(RoundRobin(map(entry, "ab")))) as node:
+        async with beside_b(tmp_path, lambda resolver: wrap(RoundRobin(resolver.nodes))) as node:
             await write(node, NUMBERED[:2], manual=True)
             await anyio.wait_all_tasks_blocked()
     assert not assigned
@@ -174,7 +182,7 @@ async def test_one_misplaced_state_among_many_is_logged_once_when_a_node_is_adde
 
 
 @pytest.mark.usefixtures("virtual_time")
-@pytest.mark.parametrize(("added", "expected"), [("a", 0), ("ac", 1), ("", 1)])
+@pytest.mark.parametrize(("added", "expected"), [("a", 0), ("ac", 1), ("", 0)])
 async def test_resolver_that_is_filled_later_is_judged_when_it_is_complete(caplog, added, expected):
     resolver = listing("b")
     async with node_in(None, "a", resolver, votes=await log_with(placed_on(A, "ab"))):
@@ -209,7 +217,7 @@ async def test_hung_resolver_does_not_delay_the_start(caplog):
 @pytest.mark.parametrize("wrap", [lambda resolver: resolver, Cached], ids=["static", "own"])
 async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_writes_it(tmp_path, caplog, wrap):
     elsewhere = placed_on(B, "ab")
-    async with node_in(tmp_path, "a", wrap(listing("ab"))) as node:
+    async with beside_b(tmp_path, wrap) as node:
         await write(node, elsewhere, manual=True)
         await until((tmp_path / "a" / "votes" / ".pinned.json").exists)
     async with node_in(tmp_path, "a", wrap(listing("ab"))) as node:
@@ -233,7 +241,7 @@ async def test_manual_states_that_the_resolver_had_placed_are_checked_until_the_
 
 
 async def test_pinned_states_without_their_file_are_neither_reported_nor_moved(tmp_path, caplog):
-    async with node_in(tmp_path, "a", listing("ab")) as node:
+    async with beside_b(tmp_path) as node:
         await write(node, ACCOUNTS, manual=True)
     pins = tmp_path / "a" / "votes" / ".pinned.json"
     pins.unlink()
@@ -276,7 +284,8 @@ async def test_move_survives_a_failure_at_every_sync_and_no_incomplete_folder_op
             raise OSError("interrupted")
         remaining -= 1
 
-    monkeypatch.setattr(LocalFiles, "_sync", staticmethod(sync))
+    monkeypatch.setattr(files, "_DATA_SYNC", sync)
+    monkeypatch.setattr(files, "full_sync", sync)
     await pay(tmp_path / "before", "ab")
     old, new = ({node: dict.fromkeys(placed_on(node, names), "0") for node in (A, B, C)} for names in ("ab", "ac"))
     for step in count():
@@ -357,9 +366,11 @@ async def test_move_refuses_a_running_node_a_vote_in_doubt_and_an_undelivered_de
 
 
 async def record(root, name, resolver):
-    """Run a node until it has recorded the nodes of its resolver."""
+    """Leave a folder as 0.12.0 does, which records every node of its resolver."""
     async with node_in(root, name, resolver):
-        await until(lambda: len(read_hosts(root / name / "votes")) == len(resolver.nodes))
+        pass
+    hosts = {str(info.id): Host(frozenset(info.capabilities.addressable_types)) for info in resolver.nodes}
+    write_hosts(root / name / "votes", hosts)
 
 
 async def add_c_with_a_typo(root):
@@ -367,32 +378,10 @@ async def add_c_with_a_typo(root):
     await move_states(folders(root, "ab") | {C: root / "typo"}, listing("abc"), new=[C])
 
 
-class Queries:
-    """Counts the calls of a node that sends no transactions, and lets them hang or fail."""
-
-    def __init__(self, action):
-        self.count = 0
-        self.action = action
-
-    async def __call__(self, call, proceed):
-        self.count += 1
-        await self.action()
-        await proceed(call)
-
-
-async def vote(node, account):
-    identity = orbit.TransactionId.generate(C)
-    participant = node.participants.find(account)
-    result = await participant.prepare(identity, [orbit.TransactionOperation("1", account, "pay", 0)], 30)
-    await participant.abort(identity, "only a test")
-    return result
-
-
 @pytest.mark.parametrize("wrap", [lambda resolver: resolver, TwoMethods], ids=["static", "own"])
 @pytest.mark.parametrize("accounts", [ACCOUNTS, placed_on(C, "abc")], ids=["all nodes", "only c"])
 async def test_move_refuses_to_leave_out_the_folder_of_a_removed_node(tmp_path, wrap, accounts):
     await pay(tmp_path, "abc", accounts)
-    await record(tmp_path, "a", listing("abc"))
     with pytest.raises(ConfigurationError, match="no entry for 'default:c'"):
         await move_states(folders(tmp_path, "ab"), wrap(listing("ab")))
     await move_states(folders(tmp_path, "abc"), wrap(listing("ab")))
@@ -400,15 +389,10 @@ async def test_move_refuses_to_leave_out_the_folder_of_a_removed_node(tmp_path, 
     assert set(await balances(tmp_path, "ab", accounts)) == {0}
 
 
-async def test_host_that_is_added_at_run_time_is_recorded_and_outlasts_a_shorter_list(tmp_path):
-    resolver = listing("a")
-    async with node_in(tmp_path, "a", resolver):
-        for name in "bc":
-            resolver.add(entry(name))
-            await until(lambda: len(read_hosts(tmp_path / "a" / "votes")) == len(resolver.nodes))
-    async with node_in(tmp_path, "a", listing("ad")):
-        await until(lambda: "default:d" in read_hosts(tmp_path / "a" / "votes"))
-    assert len(read_hosts(tmp_path / "a" / "votes")) == 4
+async def test_nodes_that_the_last_release_has_only_listed_do_not_bind_the_hosts(tmp_path):
+    await record(tmp_path, "a", listing("abc"))
+    await pay(tmp_path, "ab")
+    assert set(read_hosts(tmp_path / "a" / "votes")) == {"default:a", "default:b"}
 
 
 async def test_node_without_a_folder_can_be_removed_after_the_record_is_deleted(tmp_path):
@@ -433,7 +417,7 @@ async def test_host_of_other_types_may_be_left_out_and_is_logged_if_they_are_sti
 async def test_service_with_other_types_may_be_left_out_after_a_move_with_it(tmp_path):
     stock = orbit.NodeInfo(orbit.NodeId("s"), "127.0.0.1", 1, orbit.NodeCapabilities(("Stock",)))
     item = orbit.AddressableReference("Stock", orbit.StringKey("item"))
-    node = TransactionNode(stock.id, StaticNodeResolver([stock]), directory=tmp_path / "s")
+    node = TransactionNode(stock.id, StaticNodeResolver([stock]), **memory_logs(directory=tmp_path / "s"))
     node.register("Stock", Balance())
     async with Server([node.service]) as server, node:
         port = int((await server.listen("127.0.0.1:0"))[0].rpartition(":")[2])
@@ -459,11 +443,11 @@ async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance
     account = placed_on(C, "abc")[0]
     async with cluster(tmp_path, "cab") as node:
         for _ in range(3):  # the later attempts use the batching stream
-            with pytest.raises(TransactionAborted, match="into another folder") as aborted:
+            with pytest.raises(TransactionAborted, match="in another folder") as aborted:
                 await node.coordinator.snapshot([account])
             assert not aborted.value.retryable
     [error] = errors(caplog)
-    assert "votes/.hosts.json" in error
+    assert "typo" in error
     shutil.rmtree(tmp_path / "c")
     (tmp_path / "typo").rename(tmp_path / "c")
     assert await balances(tmp_path, "abc") == [0] * 20
@@ -471,7 +455,7 @@ async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance
 
 async def test_node_with_the_wrong_folder_does_not_open(tmp_path):
     await add_c_with_a_typo(tmp_path)
-    with pytest.raises(ConfigurationError, match="into another folder"):
+    with pytest.raises(ConfigurationError, match="in another folder"):
         await balances(tmp_path, "abc")
 
 
@@ -483,9 +467,9 @@ async def test_node_with_the_wrong_folder_refuses_reads_once_its_resolver_is_fil
     async with host, Server([host.service]) as server, node_in(tmp_path, "c", resolver) as node:
         [address] = await server.listen("127.0.0.1:0")
         resolver.add(entry("a", int(address.rpartition(":")[2])))
-        with pytest.raises(TransactionRefused, match="into another folder"):
+        with pytest.raises(TransactionRefused, match="in another folder"):
             await node.participants.read(account)
-        with pytest.raises(TransactionRefused, match="into another folder"):
+        with pytest.raises(TransactionRefused, match="in another folder"):
             node.state(account)
 
 
@@ -511,61 +495,13 @@ async def test_node_whose_folder_is_lost_can_start_again_from_the_initial_states
     assert set(await balances(tmp_path, "abc", placed_on(C, "abc"))) == {100}
 
 
-@pytest.mark.parametrize("has_state", [False, True])
-async def test_node_that_was_unreachable_is_asked_again_about_an_empty_log(tmp_path, monkeypatch, caplog, has_state):
-    monkeypatch.setattr(log_check, "_RETRY_INTERVAL", 0.0)
-
-    async def fail_if_down():
-        if is_down:
-            raise NetworkError("unreachable")
-
-    await add_c_with_a_typo(tmp_path)
-    account, is_down = placed_on(C, "abc")[0], True
-    async with cluster(tmp_path, "abc", interceptors=[Queries(fail_if_down)]) as node:
-        assert (await vote(node, account)).kind is VoteKind.YES
-        if has_state:
-            await write(node, [account])
-        is_down = False
-        if has_state:  # this vote only starts the queries
-            await vote(node, account)
-            await until(lambda: errors(caplog))
-        assert (await vote(node, account)).kind is VoteKind.NO
-
-
-@pytest.mark.parametrize("is_hung", [False, True])
-async def test_new_node_waits_for_each_other_node_once_and_asks_nothing_once_it_has_states(
-    tmp_path, monkeypatch, is_hung
-):
-    async def wait_if_hung():
-        if is_hung:
-            await anyio.sleep_forever()
-
-    queries = Queries(wait_if_hung)
-    monkeypatch.setattr(log_check, "_TIMEOUT", 0.05 if is_hung else HANG)
-    async with cluster(tmp_path, "abc", interceptors=[queries]) as node:
-        assert queries.count == 6  # as it opens, each node asks the two others
-        queries.count = 0
-        assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
-        await until(lambda: not node.participants._host._log_check._queries)
-        monkeypatch.setattr(log_check, "_TIMEOUT", HANG)
-        with anyio.fail_after(10):
-            assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
-        await write(node, placed_on(C, "abc"))
-    assert queries.count == (4 if is_hung else 2)
-    queries.count = 0
-    async with node_in(tmp_path, "c", listing("abc"), interceptors=[queries]) as node:
-        assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
-    assert not queries.count
-
-
 @pytest.mark.parametrize("content", ["", '{"format": 2, "value": {}}', '{"format": 1, "value": {"default:c": 7}}'])
-async def test_unreadable_record_of_hosts_stops_a_move_but_no_node_and_is_kept(tmp_path, caplog, content):
-    await pay(tmp_path, "a", placed_on(A, "ab"))
+async def test_unreadable_record_of_hosts_stops_a_move_and_its_node_and_is_kept(tmp_path, content):
+    await pay(tmp_path, "ab")
     path = tmp_path / "a" / "votes" / ".hosts.json"
     path.write_text(content)
-    async with cluster(tmp_path, "ab") as node:
-        assert (await vote(node, ACCOUNTS[0])).kind is VoteKind.YES
-        await until(lambda: "failed to record the listed nodes" in caplog.text)
+    with pytest.raises(StorageError, match=r"\.hosts\.json"):
+        await node_in(tmp_path, "a", listing("ab")).open()
     with pytest.raises(StorageError, match=r"\.hosts\.json"):
         await move_states(folders(tmp_path, "ab"), listing("ab"))
     assert path.read_text() == content

@@ -58,7 +58,7 @@ class Actors:
 @asynccontextmanager
 async def coordinating(actors, log=None):
     with anyio.fail_after(HANG):
-        async with TransactionCoordinator(HERE, actors, log=log, config=FAST) as coordinator:
+        async with TransactionCoordinator(HERE, actors, log=log or MemoryLog(), config=FAST) as coordinator:
             yield coordinator
 
 

@@ -10,6 +10,7 @@ from orbit_net.transactions import (
     Commit,
     Delivery,
     GrpcTransactionMessageSender,
+    MemoryLog,
     Prepare,
     TransactionCoordinator,
 )
@@ -104,7 +105,7 @@ async def test_own_broadcast_message_sees_every_message(way, monkeypatch):
     kind = Subclass if way == "subclass" else GrpcTransactionMessageSender
     async with running("own") as world, world.pool() as pool, kind(APP, world.resolver, pool=pool) as sender:
         world.registry.add(LEDGER, Ledger())
-        async with TransactionCoordinator(APP, Proxy() if way == "proxy" else sender) as coordinator:
+        async with TransactionCoordinator(APP, Proxy() if way == "proxy" else sender, log=MemoryLog()) as coordinator:
             if way == "patch":
                 monkeypatch.setattr(kind, "broadcast_message", audited)
             for _ in range(5):

@@ -22,6 +22,7 @@ from orbit_net.transactions import TransactionNode
 from support.certificates import Authority
 from support.settle import until
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 from support.txnet import BankAccount, account, transfer
 
 pytestmark = pytest.mark.anyio
@@ -73,7 +74,7 @@ async def in_drain(server, shop, work, drain=None, tls=None):
 
 @asynccontextmanager
 async def serving(resolver, name, *, host="127.0.0.1", port=0, listen_tls=None, server_options=None, **options):
-    node, shop = TransactionNode(NodeId(name), resolver, **options), Shop()
+    node, shop = TransactionNode(NodeId(name), resolver, **memory_logs(**options)), Shop()
     node.register(f"Account-{name}", BankAccount())
     security = options.get("security")
     services = [node.service, shop, *([security.service] if security and security.secret else [])]

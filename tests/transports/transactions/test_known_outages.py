@@ -26,6 +26,7 @@ from orbit_net.transactions import (
     TransactionVoteConverter,
 )
 from support.by_hand import without_streams
+from support.tx_logs import memory_logs
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -131,7 +132,7 @@ async def running(*, batches=True, **pool_options):
             services = {"own": TransactionService(NodeId("own"), registry)}
             for name, account in world.accounts.items():
                 pool = await stack.enter_async_context(ConnectionPool(connector=world.network.connect, **pool_options))
-                node = world.nodes[name] = TransactionNode(NodeId(name), world.resolver, pool=pool)
+                node = world.nodes[name] = TransactionNode(NodeId(name), world.resolver, pool=pool, **memory_logs())
                 if not batches:
                     without_streams(node)
                 for kind in "abc":

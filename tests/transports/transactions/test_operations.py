@@ -60,7 +60,7 @@ class Nulls(MemoryVoteLog):
 
 async def outcome(behaviour, *names, log=None):
     """Return the vote on a transaction, and the state after its end."""
-    async with DurableParticipants(NODE, log=log) as participants:
+    async with DurableParticipants(NODE, log=log or MemoryVoteLog()) as participants:
         participants.register("Account", behaviour)
         identity = TransactionId.new(NODE)
         vote = await participants.prepare(ANN, identity, operations(*names))

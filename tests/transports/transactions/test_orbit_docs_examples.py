@@ -22,6 +22,7 @@ from orbit_net.transactions import (
     Vote,
     VoteKind,
 )
+from support.tx_logs import memory_logs
 from support.txnet import BankAccount
 
 pytestmark = pytest.mark.anyio
@@ -68,7 +69,7 @@ async def nodes(*names):
         found, services, stop = {}, {}, anyio.Event()
 
         async def serve(name, *, task_status):
-            node = TransactionNode(NodeId(name), resolver)
+            node = TransactionNode(NodeId(name), resolver, **memory_logs())
             node.register("BankAccount", BankAccount())
             node.register("Counter", Counter())
             counting = CountingService(node)
@@ -222,7 +223,7 @@ async def test_orbit_docs_example_prepares_and_commits_over_a_real_server():
     """*Integration Tests*, test_full_transaction_flow: a server, a client, a message that arrives."""
     node_id = NodeId("node-1")
     resolver = StaticNodeResolver([CALLER])
-    node = TransactionNode(node_id, resolver)
+    node = TransactionNode(node_id, resolver, **memory_logs())
     node.register("BankAccount", BankAccount())
     target = AddressableReference("BankAccount", StringKey("account-123"))
     async with anyio.create_task_group() as tasks, node, RaftConsensus(node_id, [node_id]) as consensus:

@@ -1,6 +1,5 @@
 """What an application hears of a transaction's outcome later, also after a restart of its coordinator."""
 
-import logging
 from unittest.mock import create_autospec
 
 import anyio
@@ -14,6 +13,7 @@ from orbit_net.transactions import (
     DiskLog,
     DurableParticipants,
     MemoryLog,
+    MemoryVoteLog,
     QueryStatus,
     StateKind,
     StatusResponse,
@@ -34,6 +34,7 @@ from support.by_hand import (
     running,
     without_streams,
 )
+from support.tx_logs import memory_logs
 
 pytestmark = pytest.mark.anyio
 
@@ -176,7 +177,7 @@ async def test_coordinator_whose_log_is_in_memory_sends_its_commits_once_more_wh
 
 
 def node_in(folder, name):
-    node = TransactionNode(orbit.NodeId(name), Resolver(), directory=folder)
+    node = TransactionNode(orbit.NodeId(name), Resolver(), **memory_logs(directory=folder))
     node.register("b", Account())
     return node
 
@@ -193,16 +194,6 @@ async def test_state_cannot_be_read_before_the_log_is_open(tmp_path):
     async with node:
         pass
     assert node.state(CHECKING) == node_in(None, "b").state(CHECKING) == 100
-
-
-async def test_folder_of_another_node_logs_a_warning_that_names_both(tmp_path, caplog):
-    for name in ("b", "b", "c"):
-        async with node_in(tmp_path / "data", name):
-            pass
-    [record] = [record for record in caplog.records if record.levelno >= logging.WARNING]
-    assert "default:b" in record.getMessage()
-    assert "default:c" in record.getMessage()
-    assert (tmp_path / "data" / ".node.json").read_text() == '{"format": 1, "node": "default:b"}'
 
 
 async def test_log_with_unfinished_commits_of_another_node_opens_with_a_warning_and_keeps_them(tmp_path, caplog):
@@ -225,7 +216,7 @@ async def test_participant_presumes_an_abort_if_an_own_sender_passes_on_the_answ
     sender = create_autospec(orbit.TransactionMessageSender, instance=True)
     sender.send_message = send_message
     prepare = prepare_of({CHECKING: -1})
-    async with DurableParticipants(orbit.NodeId("b"), sender) as participants:
+    async with DurableParticipants(orbit.NodeId("b"), sender, log=MemoryVoteLog()) as participants:
         participants.register(CHECKING.addressable_type, Account())
         await participants.prepare(CHECKING, prepare.transaction_id, prepare.operations)
         assert participants.in_doubt == 1

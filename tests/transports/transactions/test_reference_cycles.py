@@ -12,6 +12,7 @@ from orbit_net.transactions import (
     Acknowledge,
     BroadcastResult,
     Delivery,
+    MemoryLog,
     Prepare,
     TransactionCoordinator,
     TransactionId,
@@ -52,7 +53,7 @@ class Sender:
 @pytest.mark.cpython
 @pytest.mark.parametrize("end", ["committed", "no", "unreachable", "broken", "cancelled", "left", "refused"])
 async def test_transactions_leave_no_reference_cycles(end):
-    async with TransactionCoordinator(NodeId("n1"), Sender(end), config=FAST) as coordinator:
+    async with TransactionCoordinator(NodeId("n1"), Sender(end), config=FAST, log=MemoryLog()) as coordinator:
 
         async def once():
             try:
@@ -80,7 +81,7 @@ async def test_transactions_leave_no_reference_cycles(end):
 @pytest.mark.parametrize("name", ["mallory", "n2", "n1"])
 async def test_rejected_prepares_leave_no_reference_cycles(name):
     resolver = StaticNodeResolver([NodeInfo(NodeId("n1"), "n1", 1), NodeInfo(NodeId("n2"), "n2", 1)])
-    async with TransactionCoordinator(NodeId("n1"), Sender("committed"), config=FAST) as coordinator:
+    async with TransactionCoordinator(NodeId("n1"), Sender("committed"), config=FAST, log=MemoryLog()) as coordinator:
         service = TransactionService(NodeId("n1"), coordinator=coordinator, resolver=resolver)
 
         async def once():

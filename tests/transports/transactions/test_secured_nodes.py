@@ -25,6 +25,7 @@ from orbit_net.transactions import (
 )
 from support.certificates import Authority
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 from support.txnet import BankAccount, account, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
@@ -52,7 +53,7 @@ async def cluster(issuer, *names):
     async with AsyncExitStack() as stack:
         for name in names:
             security = ClusterSecurity(tls=issuer.tls(name))
-            node = nodes[name] = TransactionNode(NodeId(name), resolver, security=security)
+            node = nodes[name] = TransactionNode(NodeId(name), resolver, security=security, **memory_logs())
             node.register(f"Account-{name}", BankAccount())
             await stack.enter_async_context(node)
             server = await stack.enter_async_context(Server([node.service], tls=security.tls))
@@ -91,7 +92,7 @@ async def test_coordinator_with_a_certificate_for_another_name_cannot_commit(tmp
     issuer = Issuer(tmp_path)
     async with cluster(issuer, "a", "b") as nodes:
         impostor = ClusterSecurity(tls=issuer.tls("shop"))
-        async with TransactionNode(NodeId("a"), nodes["a"].sender.resolver, security=impostor) as node:
+        async with TransactionNode(NodeId("a"), nodes["a"].sender.resolver, security=impostor, **memory_logs()) as node:
             with pytest.raises(TransactionAborted, match="the peer is not authenticated as default:a"):
                 await transfer(node, account("b"), account("a"), 10)
 
@@ -101,7 +102,7 @@ async def test_second_coordinator_with_the_same_id_is_warned_of(tmp_path, caplog
     issuer = Issuer(tmp_path)
     async with cluster(issuer, "a", "b") as nodes:
         first, security = nodes["a"], ClusterSecurity(tls=issuer.tls("a"))
-        async with TransactionNode(NodeId("a"), first.sender.resolver, security=security) as second:
+        async with TransactionNode(NodeId("a"), first.sender.resolver, security=security, **memory_logs()) as second:
             for worker in (first, second, first):  # the first two look like a restart
                 assert "its own node ID" not in caplog.text
                 assert (await transfer(worker, account("a"), account("b"), 1)).kind is StateKind.COMMITTED
@@ -116,5 +117,10 @@ def test_transaction_sender_rejects_security_together_with_tls_or_a_pool():
             make(NodeId("a"), resolver, tls=tls, security=security)
     with pytest.raises(ConfigurationError, match="security or a pool, not both"):
         GrpcTransactionMessageSender(NodeId("a"), resolver, pool=ConnectionPool(), security=security)
-    assert TransactionNode(NodeId("a"), resolver, pool=ConnectionPool(), security=security).service.exposed is None
-    assert "change them" in TransactionNode(NodeId("a"), resolver).service.exposed
+    assert (
+        TransactionNode(
+            NodeId("a"), resolver, pool=ConnectionPool(), security=security, **memory_logs()
+        ).service.exposed
+        is None
+    )
+    assert "change them" in TransactionNode(NodeId("a"), resolver, **memory_logs()).service.exposed

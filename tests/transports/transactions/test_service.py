@@ -30,6 +30,7 @@ from orbit_net.transactions import (
     ActorState,
     Commit,
     DurableParticipants,
+    MemoryVoteLog,
     ParticipantRegistry,
     Prepare,
     QueryStatus,
@@ -416,7 +417,10 @@ async def test_transaction_health_is_not_serving_unless_all_components_serve():
     coordinator.serving = False
     answer = await service.transaction_health_check(HealthCheckRequest())
     assert answer.status is HealthCheckResponseStatus.NOT_SERVING
-    coordinator.serving, service.participants = True, DurableParticipants(HERE)  # whose log is not read
+    coordinator.serving, service.participants = (
+        True,
+        DurableParticipants(HERE, log=MemoryVoteLog()),
+    )  # whose log is not read
     answer = await service.transaction_health_check(HealthCheckRequest())
     assert answer.status is HealthCheckResponseStatus.NOT_SERVING
 
@@ -463,7 +467,7 @@ async def test_transaction_status_does_not_depend_on_the_participants_after_the_
 
 
 async def test_durable_participants_ignore_duplicates_and_reject_contradictions():
-    async with DurableParticipants(HERE) as participants:
+    async with DurableParticipants(HERE, log=MemoryVoteLog()) as participants:
         participants.register("Account", BankAccount())
         service = TransactionService(HERE, participants)
 

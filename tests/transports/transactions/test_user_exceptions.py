@@ -37,6 +37,7 @@ from orbit_net.transactions import (
 )
 from support.settle import until
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 from support.txnet import CURIOUS, FAST, TRANSPORT, BankAccount, account, bank, transfer
 from support.user_errors import CONTAINED, PROGRAM, ending, logged
 
@@ -213,7 +214,7 @@ async def commit(coordinator, *targets):
 async def test_any_sender_failure_aborts_the_transaction_and_is_logged_once(name, caplog):
     wrong = {"wrong type": 5, "wrong deliveries": BroadcastResult({GOOD: None})}
     sender = Sender(None if name in wrong else await ending(name), wrong.get(name))
-    async with TransactionCoordinator(HERE, sender, config=FAST) as coordinator:
+    async with TransactionCoordinator(HERE, sender, config=FAST, log=MemoryLog()) as coordinator:
         with logged(caplog, 1), pytest.raises(TransactionAborted, match="failed to reach") as caught:
             await commit(coordinator, GOOD)  # the Prepare, and the Abort, which is told at DEBUG
         assert "secret" not in str(caught.value)
@@ -224,7 +225,7 @@ async def test_any_sender_failure_aborts_the_transaction_and_is_logged_once(name
 @pytest.mark.parametrize("name", CONTAINED)
 async def test_in_doubt_participant_repeats_its_query_after_a_sender_exception(name, caplog):
     sender = Sender(await ending(name))
-    async with DurableParticipants(HERE, sender, config=CURIOUS) as participants:
+    async with DurableParticipants(HERE, sender, config=CURIOUS, log=MemoryVoteLog()) as participants:
         participants.register("Account", BankAccount())
         operation = TransactionOperation("1", GOOD, "credit", {"amount": 1})
         with caplog.at_level("DEBUG"):
@@ -318,7 +319,7 @@ async def test_exit_exception_in_a_behaviour_propagates_out_of_the_transaction_n
 
         with pytest.raises(error) as caught:
             async with ConnectionPool(TRANSPORT, connector=wires.connect) as pool:
-                node = TransactionNode(info.id, StaticNodeResolver([info]), pool=pool, config=FAST)
+                node = TransactionNode(info.id, StaticNodeResolver([info]), pool=pool, config=FAST, **memory_logs())
                 node.register("Account-n1", WildAccount("apply", raised))
                 async with node, Server([node.service]) as server:
                     wires.serve("n1:1", server.serve_stream)
@@ -377,8 +378,8 @@ async def test_resolver_exception_aborts_only_the_transaction_that_needs_the_loo
 @pytest.mark.parametrize("left", [False, True])
 async def test_coordinator_and_participants_reject_calls_while_not_open(left):
     sender = Sender()
-    coordinator = TransactionCoordinator(HERE, sender, config=FAST)
-    participants = DurableParticipants(HERE, sender)
+    coordinator = TransactionCoordinator(HERE, sender, config=FAST, log=MemoryLog())
+    participants = DurableParticipants(HERE, sender, log=MemoryVoteLog())
     participants.register("Account", BankAccount())
     mine = TransactionId.generate(HERE, now_ms=7)
     if left:

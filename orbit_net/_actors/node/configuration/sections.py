@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import MISSING, dataclass, field, fields
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from orbit_net._actors.node.configuration.kinds import (
@@ -110,6 +111,11 @@ class NodeSettings(_Section):
     )
     raft: bool = key(Flag(), "run Raft with the peers even if the directory does not need it", default=False)
     tags: Mapping[str, str] = key(Table(Text()), "labels used for load balancing and actor placement", factory=dict)
+
+    def __post_init__(self) -> None:
+        _Section.__post_init__(self)
+        if self.data is not None and not self.in_memory:  # the program may change its working directory later
+            object.__setattr__(self, "data", str(Path(self.data).absolute()))
 
     @property
     def in_memory(self) -> bool:

@@ -13,6 +13,7 @@ from orbit_net._actors.homes.directory import HomeDirectory
 from orbit_net._actors.node.features import Feature
 from orbit_net._actors.node.features.homes_service import HomesService
 from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._transports.transactions.serving.service import wiring_of
 from orbit_net.errors import InvocationFailed, StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import ListTransactionsResponse, OpenTransactionReport, ResolveTransactionResponse
 from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryLog, MemoryVoteLog, TransactionNode
@@ -67,7 +68,7 @@ class TransactionFeature(Feature):
             tls=tls,
             security=security,
         )
-        self.node.service._hosts = self._hosts  # noqa: SLF001 - not public
+        wiring_of(self.node.service).hosts = self._hosts
         self.homes.guard(self.node)
         if security is not None:
             self.node.service.gate.restrict(members.is_member)
@@ -132,7 +133,7 @@ class TransactionFeature(Feature):
 
     def _actors_of(self, identity: TransactionId) -> list[AddressableReference]:
         actors = [one.reference for one in self.node.participants.knowing(identity)]
-        databases = self.node._branch_recovery.databases  # noqa: SLF001 - not public
+        databases = wiring_of(self.node.service).recovery.databases
         return actors if databases is None else actors + databases.actors_of(identity)
 
     def _coordinated(self, now: float) -> list[OpenTransactionReport]:

@@ -1,1 +1,1 @@
-"""The checks by which a node's peers notice that it has lost its folder, or has other ``hosts``. See ``rules``."""
+"""The checks by which peers notice that a node has a new or older folder, or other hosts. See ``rules``."""

@@ -1,45 +1,55 @@
 """Keeps a node from using its built-in participants until its peers agree that their states are here.
 
-A claim that the node's own record lacks takes two rounds with all peers. The first is not binding, so that a wrong
-claim is recorded nowhere. The node records the claim last, so later starts wait for no peer. It then repeats the claim
-in the background, for peers that are new or have lost their own folder.
+A claim takes two rounds. The first is not binding, so that a wrong claim is recorded nowhere. A new log, or a new actor
+type, needs a response from every peer. The node records its claim last, so later starts wait for no peer. They still
+make the claim, with a new start ID, and repeat it for peers that were down, are new or have lost their own folder.
 
-A peer that was assembled from parts has no claim service. If it hosts one of the types, it gets the query by which
-such nodes check their logs after a move of states.
+A program may fill its resolver after it has opened the node. Unless the list is fixed, a first claim therefore becomes
+binding only before the first vote, with the peers that then respond. Hosts are bound only by a vote for a coordinator,
+because a program that sends Prepare itself may choose the nodes, and can then add hosts freely.
+
+A peer without a claim service has no objection. If it hosts one of the types, it gets the query of 0.12.0 instead.
 """
 
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 import anyio
-import anyio.lowlevel
 
+from orbit_net._base.aio.backend import loop_caller
 from orbit_net._base.aio.gather import gather
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.tasks import Signal, start_shared
+from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.escape import printable
 from orbit_net._transports.transactions.claims.claim import Claim
-from orbit_net._transports.transactions.claims.client import TIMEOUT
-from orbit_net._transports.transactions.participating.log_check import has_other_log
-from orbit_net._transports.transactions.participating.participants import host_of
-from orbit_net._transports.transactions.placement.custody import Custody
-from orbit_net._transports.transactions.placement.owners import forms
-from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
+from orbit_net._transports.transactions.claims.client import LONG_TIMEOUT, TIMEOUT, ClaimClient
+from orbit_net._transports.transactions.claims.peers import hosts_by_name
+from orbit_net._transports.transactions.claims.plan import Plan, plan_claim
+from orbit_net._transports.transactions.claims.rules import Judge, obsolete_replaces
+from orbit_net._transports.transactions.participating.log_query import has_other_log
+from orbit_net._transports.transactions.storage.disk import DiskVoteLog
 from orbit_net._transports.transactions.storage.marks import HOSTS
-from orbit_net.errors import ConfigurationError, OrbitError, RpcError, TransactionRefused
+from orbit_net._transports.transactions.storage.starts import add_start
+from orbit_net.errors import ConfigurationError, OrbitError, RpcError, StorageError, TransactionRefused
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from orbit_net._node.topology import Topology
-    from orbit_net._transports.common.directory.static import StaticNodeResolver
-    from orbit_net._transports.transactions.claims.client import ClaimClient
+    from collections.abc import Collection
+
+    from orbit_net._transports.transactions.claims.peers import ListedPeers
     from orbit_net._transports.transactions.claims.service import ClaimService
+    from orbit_net._transports.transactions.participating.host import ParticipantHost
+    from orbit_net._transports.transactions.placement.check import PlacementCheck
+    from orbit_net._transports.transactions.sending.messenger import Messenger
     from orbit_net._transports.transactions.transaction_id import TransactionId
-    from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.transactions import TransactionNode
+    from orbit_net.model import AddressableReference, NodeId, NodeStatus
 
 _FIRST_PAUSE: Final = 0.05
 """Seconds before a round is repeated for a peer that has not responded. A starting peer listens that soon."""
@@ -52,187 +62,367 @@ _log: Final = logging.getLogger("orbit_net.node")
 
 
 class Agreement:
-    """The admission of the built-in participants that ``node`` has so far. A node without any only checks its hosts.
+    """The ``Admission`` of a node that has a static resolver, and a folder or a shared log.
 
     Args:
-        topology: The node's peers and hosts.
-        node: Its transaction components, which are not yet open.
-        resolver: The resolver of ``node``.
+        peers: The nodes that its resolver lists.
+        host: Its built-in participants.
+        messenger: Its sender, whose settings the claims use.
+        placement: The check of its actors' places, which also applies.
         service: Its claim service, which has its own record.
-        client: Calls the peers.
-        folder: The path of its folder, for error messages. Empty with a shared log.
-        replaces: The IDs of its lost vote logs.
+        replaces: The IDs of its lost vote logs and starts.
     """
 
     def __init__(
         self,
-        topology: Topology,
-        node: TransactionNode,
-        resolver: StaticNodeResolver,
-        *,
+        peers: ListedPeers,
+        host: ParticipantHost,
+        messenger: Messenger,
+        placement: PlacementCheck,
         service: ClaimService,
-        client: ClaimClient,
-        folder: str,
         replaces: tuple[int, ...],
     ) -> None:
-        self._topology, self._node, self._resolver = topology, node, resolver
-        self._client, self._record = client, service.record
-        self._participants = host_of(node.participants)
-        types = frozenset(self._participants.types)
-        self._claim = Claim(str(node.node_id), self._record.hosts, types, folder=folder, replaces=replaces)
-        # Also without types: a bare node would record the hosts of its arguments as if they were claims.
-        self._custody = Custody(node, self) if folder else None
-        self.verified = not types
-        """Whether the node's own record has its claim."""
-        self._unconfirmed: set[NodeId] = set()
+        self.service = service
+        self.failure: OrbitError | None = None
+        """Why the node must stop."""
+        self._peers = peers
+        self._host = host
+        self._messenger = messenger
+        self._placement = placement
+        self._client = ClaimClient(peers, messenger.channel_factory)
+        self._log = Claim(str(peers.own), {}, replaces=replaces)
+        self._judge = Judge(str(peers.own), {}, {})
+        self._plan = Plan(self._log)
+        self._planned_types = -1
+        """The number of registered types in the plan, or -1 if the plan is outdated."""
+        self._others: frozenset[NodeId] = frozenset()
+        self._due: set[NodeId] = set()
+        """The peers that may lack the claim."""
+        self._cleared: set[NodeId] = set()
+        """The peers that have had no objection since the start."""
         self._witnesses: set[NodeId] = set()
+        self._expected: dict[NodeId, float] = {}
+        """The peers that are up but not cleared, each with the time until which votes ask it first."""
+        self._is_needed = peers.is_fixed
+        """Whether a first claim is to become binding."""
+        self._binds_hosts = peers.is_fixed
+        self._has_tried_to_bind = False
         self._pause = _FIRST_PAUSE
         self._round = anyio.Lock()
-        self._peer_started = Signal()
-        self._agreed = Signal()
+        self._asking_expected = anyio.Lock()
+        self._wake_up = anyio.Event()
+        self._progress = Signal()
         service.on_peer_start = self._on_peer_start
+        service.own_objection = placement.settled_refusal
+
+    # --- the plan --------------------------------------------------------------------------------
+
+    @property
+    def _current(self) -> Plan:
+        if self._planned_types != len(self._host.types):
+            self._replan()
+        return self._plan
+
+    def _replan(self) -> None:
+        before, peers = self._plan.claim, self._peers
+        self._planned_types = len(self._host.types)
+        types = self._host.types
+        plan = partial(plan_claim, self._log, hosts_by_name(peers), self._judge, registered=types)
+        self._plan = plan(used=(), is_fixed=peers.is_fixed)
+        if not self._plan.is_recorded:  # only then is it worth a pass over all states
+            used = {actor.addressable_type for actor in chain(self._host.core.states, self._host.voting_actors())}
+            self._plan = plan(used=used, is_fixed=peers.is_fixed)
+        others = frozenset(peers.others)
+        if not self._plan.claim.log_id:  # it only announces its start
+            others = others.intersection(chain(*peers.hosts.values()))
+        if (self._plan.claim.hosts, self._plan.claim.log_id) != (before.hosts, before.log_id):
+            self._cleared.clear()
+            self._due = set(others)
+            self._has_tried_to_bind = False
+        self._due = (self._due & others) | (others - self._others)
+        self._others = others
+
+    async def _read_record(self) -> None:
+        judge = await self.service.record.read()
+        if judge != self._judge:
+            self._judge = judge
+            self._planned_types = -1
+
+    def _is_confirmed(self, plan: Plan) -> bool:
+        """Return whether all peers have accepted the claim. With a fixed list, they have then also stored it."""
+        return plan.is_recorded or (not self._peers.is_fixed and self._others <= self._cleared)
+
+    @property
+    def verified(self) -> bool:
+        """Whether the log is known to be the one that the cluster expects on this node."""
+        plan = self._current
+        return self.failure is None and (plan.is_established or self._is_confirmed(plan))
+
+    def _is_waiting(self, actor_type: str) -> bool:
+        plan = self._current
+        is_new = not plan.is_established or actor_type in plan.new_types
+        return is_new and not self._is_confirmed(plan)
+
+    @property
+    def _has_waiting_types(self) -> bool:
+        return any(map(self._is_waiting, self._host.types))
 
     # --- rounds ----------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Run the first round, before the node listens. Raises :class:`ConfigurationError` for an objection."""
-        if self._custody is None or not self._claim.stored_types:
-            self._unconfirmed = set(chain(*self._topology.hosts.values())) - {self._topology.own}
-        else:
-            await self._read_own_record(self._custody.log_id or 0)
-            self._unconfirmed = set(self._topology.others)
-        self._claim = replace(self._claim, is_starting=True)
-        await self._advance()
-        self._claim = replace(self._claim, is_starting=False)
-
-    async def _read_own_record(self, log_id: int) -> None:
-        judge, claim = await self._record.read(), replace(self._claim, log_id=log_id)
-        if (objection := judge.objection(claim)) is not None:
+        """Store a new start, and run the first round. Raises :class:`ConfigurationError` for an objection."""
+        log = self._host.log
+        if isinstance(log, DiskVoteLog) and log.directory is not None:
+            starts = await run_to_completion(add_start, log.directory, log.log_id)
+            self._log = replace(self._log, log_id=log.log_id, folder=str(log.directory.parent), starts=starts)
+            if self._host.types:
+                await self._read_record()
+        self._planned_types = -1
+        if (objection := obsolete_replaces(self._log) or self._current.objection) is not None:
             raise ConfigurationError(objection)
-        self.verified = judge.record_with(claim) == judge.record
-        recorded = frozenset(kind for kind in claim.stored_types if judge.recorded_hosts(kind))
-        self._claim = replace(claim, recorded_types=recorded, is_binding=self.verified)
+        if self._host.types or self._peers.is_fixed:
+            await self._advance(is_opening=True)
+        start_shared(self._host.driver.tasks, self._run)
 
-    async def run(self) -> None:
-        """Repeat the claim until cancelled. Raises :class:`ConfigurationError` for an objection."""
-        while self._claim.stored_types:
-            with anyio.move_on_after(self._pause if self._unconfirmed else _REPEAT) as wait:
-                await self._peer_started.wait()
-            if wait.cancelled_caught:
-                self._pause = min(2 * self._pause, _REPEAT if self.verified else _WAITING_PAUSE)
-                if self.verified and (not self._unconfirmed or self._pause == _REPEAT):
-                    self._unconfirmed = set(self._topology.others)
+    async def _run(self) -> None:
+        call_soon = loop_caller()  # nodes on several threads may share the resolver
+
+        def on_change(node: NodeId, status: NodeStatus) -> None:
+            self._planned_types = -1
+            with suppress(RuntimeError):  # the event loop has closed
+                call_soon(self._wake)
+
+        unsubscribe = self._peers.resolver.subscribe(on_change)
+        self._planned_types = -1
+        try:
+            while self.failure is None:
+                await self._pause_between_rounds()
                 await self._advance()
+        except (ConfigurationError, StorageError) as error:
+            self._fail(error)
+        finally:
+            unsubscribe()
+
+    async def _pause_between_rounds(self) -> None:
+        if not self._current.claim.log_id:
+            if not self._due:
+                await self._wake_up.wait()
+        else:
+            with anyio.move_on_after(self._pause if self._targets() else _REPEAT) as wait:
+                await self._wake_up.wait()
+            if wait.cancelled_caught:
+                self._pause = min(2 * self._pause, _WAITING_PAUSE if self._has_waiting_types else _REPEAT)
+                if not self._due or self._pause == _REPEAT:
+                    self._due = set(self._others)
+        self._wake_up = anyio.Event()
+
+    def _wake(self) -> None:
+        self._pause = _FIRST_PAUSE
+        self._wake_up.set()
 
     def _on_peer_start(self, peer: NodeId) -> None:
-        self._unconfirmed.add(peer)  # it may have lost its record
-        self._pause = _FIRST_PAUSE
-        self._peer_started.set()
+        if self._current.claim.log_id and peer in self._others:
+            self._due.add(peer)  # it may have lost its record
+            if peer not in self._cleared:
+                self._expected[peer] = anyio.current_time() + TIMEOUT
+            self._wake()
+
+    def _fail(self, error: OrbitError) -> None:
+        if self.failure is None:
+            self.failure = error
+            _log.error("%s refuses transactions: %s", self._peers.own, error)
+            self._progress.set()
+            self._host.driver.stopped.set()
 
     async def try_to_agree(self) -> None:
-        """Run a round now, unless the node is verified. Raises :class:`ConfigurationError` for an objection."""
-        if not self.verified:
+        """Run a round now, if an actor type waits for one. Raises :class:`ConfigurationError` for an objection."""
+        if self.failure is not None:
+            raise self.failure
+        if self._has_waiting_types:
             await self._advance()
 
-    async def _advance(self) -> None:
-        async with self._round:
-            await self._ask_all()
-            if not (self._unconfirmed or self.verified or self._claim.is_binding):
-                self._claim = replace(self._claim, is_binding=True)
-                self._unconfirmed = set(self._witnesses)
-                await self._ask_all()
-            if not (self._unconfirmed or self.verified):
-                await self._conclude()
+    @property
+    def _may_bind(self) -> bool:
+        plan = self._current
+        return bool(plan.claim.log_id) and (plan.has_claimed or (self._is_needed and self._placement.is_passed))
 
-    async def _conclude(self) -> None:
-        if (objection := await self._record.check(self._claim)) is not None:
+    def _targets(self) -> set[NodeId]:
+        may_bind = self._may_bind
+        return set(self._due) if may_bind else self._due - self._cleared
+
+    async def _advance(self, *, is_opening: bool = False) -> None:
+        async with self._round:
+            if self._host.types:
+                await self._read_record()
+            may_bind, targets = self._may_bind, self._targets()
+            plan = self._plan
+            silent = targets - await self._ask_all(targets, plan.claim, is_opening=is_opening)
+            if not plan.claim.log_id:
+                self._due -= targets
+            elif self._current.claim.hosts == plan.claim.hosts:  # otherwise the list has changed meanwhile
+                self._cleared |= targets - silent
+                if may_bind:
+                    await self._bind(plan, silent, is_opening=is_opening)
+            self._progress.set()
+
+    async def _bind(self, plan: Plan, silent: set[NodeId], *, is_opening: bool) -> None:
+        """Have the responding peers store as much of the claim as needs no other peer, and then store it here."""
+        is_complete = self._others <= self._cleared
+        if not (is_complete or plan.is_established):
+            return
+        waiting = frozenset() if is_complete else plan.new_types
+        binds_hosts = self._binds_hosts
+        types = plan.claim.recorded_types
+        if binds_hosts and self._placement.is_passed:
+            types |= plan.claim.stored_types - waiting - self._placement.pinned_types
+        claim = replace(plan.claim, stored_types=types, is_binding=True)
+        responding = self._due & self._cleared - silent
+        asked = responding & self._witnesses
+        missing = asked - await self._ask_all(asked, claim, is_opening=is_opening)
+        if binds_hosts != self._binds_hosts:  # the next round binds them
+            return
+        if not waiting:
+            self._due -= responding - missing
+        is_new = not plan.is_established or bool(plan.new_types - waiting)
+        if is_new and self._peers.is_fixed and self._due:
+            return
+        if not plan.is_recorded:
+            await self._record(claim)
+        self._has_tried_to_bind = binds_hosts == self._binds_hosts
+
+    async def _record(self, claim: Claim) -> None:
+        if (objection := await self.service.record.check(replace(claim, starts=()))) is not None:
             raise ConfigurationError(objection)
-        self._claim = replace(self._claim, recorded_types=self._claim.stored_types)
-        self.verified = True
-        self._agreed.set()
-        if self._topology.others and not self._witnesses:
+        was_established = self._plan.is_established
+        await self._read_record()
+        if self._others and not self._witnesses and not was_established:
             _log.warning(
-                "no peer of %s is an EmbeddedNode with data= or shared_log=, so a loss of its folder will go unnoticed",
-                self._topology.own,
+                "no peer of %s records claims, as one with a folder and a static list of nodes does, so a loss of its "
+                "folder will go unnoticed",
+                self._peers.own,
             )
 
-    async def _ask_all(self) -> None:
-        objections: list[str] = []
-        if self._unconfirmed:
-            await gather(self._ask, [(peer, objections) for peer in sorted(self._unconfirmed)])
-        if objections:
-            self.verified = False
-            raise ConfigurationError(printable(objections[0]))
+    async def _ask_all(self, peers: Collection[NodeId], claim: Claim, *, is_opening: bool = False) -> set[NodeId]:
+        """Return the peers that have accepted a claim. Raises :class:`ConfigurationError` for an objection."""
+        responses: dict[NodeId, str] = {}
 
-    async def _ask(self, peer: NodeId, objections: list[str]) -> None:
-        try:
-            objection = await self._client.check_claim(peer, self._claim)
-            if objection is None:
-                objection = await self._ask_parts(peer)
-            else:
-                self._witnesses.add(peer)
-        except OrbitError as error:
-            if not self.verified:
-                self._client.report_wait("has a new folder or new actor types, and refuses transactions", peer, error)
-            return
-        if objection:
-            objections.append(objection)
-        else:
-            self._unconfirmed.discard(peer)
+        async def ask(peer: NodeId) -> None:
+            is_first = is_opening or not (self._peers.is_fixed or peer in self._cleared)
+            sent = replace(claim, is_starting=is_first and not claim.is_binding)
+            try:
+                responses[peer] = await self._ask(peer, sent, TIMEOUT if is_opening else LONG_TIMEOUT)
+            except BaseException as error:  # noqa: BLE001 - a user's interceptor may raise anything
+                reraise_fatal(error)
+                if self._has_waiting_types and isinstance(error, Exception):
+                    consequence = "has a new folder or new actor types, and refuses transactions"
+                    self._client.report_wait(consequence, peer, error)
 
-    async def _ask_parts(self, peer: NodeId) -> str:
-        """Return the objection of a peer without a claim service."""
-        sender = messenger_of(self._node.sender)
-        shared = [kind for kind in sorted(self._claim.stored_types) if peer in self._topology.hosts[kind]]
-        if self.verified or sender is None or not shared:
+        if peers:
+            await gather(ask, [(peer,) for peer in sorted(peers)])
+        for _, objection in sorted(responses.items()):
+            if objection:
+                raise ConfigurationError(printable(objection))
+        return set(responses)
+
+    async def _ask(self, peer: NodeId, claim: Claim, timeout: float) -> str:
+        """Return a peer's objection, which is empty if it has none."""
+        objection = await self._client.check_claim(peer, claim, timeout)
+        if objection is not None:
+            self._witnesses.add(peer)
+            return objection
+        shared = [kind for kind in sorted(claim.stored_types) if str(peer) in claim.hosts[kind]]
+        if self._plan.is_established or not shared:
             return ""
         try:
-            if not await has_other_log(sender, peer, shared[0], self._claim.log_id, TIMEOUT):
+            if not await has_other_log(self._messenger, peer, shared[0], claim.log_id, TIMEOUT):
                 return ""
         except RpcError as error:
-            if error.status is not Status.UNIMPLEMENTED:
+            if error.status not in (Status.UNIMPLEMENTED, Status.PERMISSION_DENIED):  # it need not list this node
                 raise
             return ""
         return (
-            f"the folder {self._claim.folder} of {self._claim.node} is new or obsolete: move_states() has put its "
+            f"the folder {claim.folder} of {claim.node} is new or obsolete: move_states() has put its "
             f"states into the folder that votes/{HOSTS} of {peer} names. If that folder is lost, delete this file there"
         )
 
     # --- admission -------------------------------------------------------------------------------
 
-    async def wait_verified(self) -> None:
-        """Wait a limited time for the agreement."""
-        if not self.verified:
-            with anyio.move_on_after(TIMEOUT):
-                await self._agreed.wait()
+    def must_wait(self, actor: AddressableReference, transaction_id: TransactionId | None) -> bool:
+        """Return whether :meth:`wait_for` must precede a vote or a read."""
+        plan = self._current
+        if self._placement.must_wait(actor, transaction_id):
+            return True
+        if not plan.is_recorded and (self._is_binding_pending(actor.addressable_type) or self._binds(transaction_id)):
+            return True
+        return bool(self._due) and bool(self._peers_to_ask_first(transaction_id))
 
-    async def wait_resumed(self) -> None:
-        """Let any transaction begin."""
-        await anyio.lowlevel.checkpoint()
+    def _binds(self, transaction_id: TransactionId | None) -> bool:
+        """Return whether a vote is the first that makes the hosts binding."""
+        return not self._binds_hosts and transaction_id is not None and bool(transaction_id.log_id)
 
-    def _check_agreed(self) -> None:
-        if not self.verified:
-            peers = ", ".join(sorted(map(str, self._unconfirmed))) or "its peers"
+    def _peers_to_ask_first(self, transaction_id: TransactionId | None) -> list[NodeId]:
+        """Return the peers that have just come up. One of them may know that this log is an older copy."""
+        now = anyio.current_time()
+        if transaction_id is not None and transaction_id.coordinator in self._others:
+            self._expected.setdefault(transaction_id.coordinator, now + TIMEOUT)
+        return [peer for peer, until in self._expected.items() if now < until and peer not in self._cleared]
+
+    async def wait_for(self, actor: AddressableReference, transaction_id: TransactionId | None) -> None:
+        """Wait a limited time for the checks that are due."""
+        await self._placement.wait_for(actor, transaction_id)
+        with anyio.move_on_after(TIMEOUT) as limit:
+            if not self._current.is_recorded and self._placement.is_passed:
+                if self._binds(transaction_id):
+                    self._binds_hosts, self._has_tried_to_bind = True, False
+                    self._due = set(self._others)
+                self._is_needed = True
+                self._wake()
+                while self._is_binding_pending(actor.addressable_type):
+                    await self._progress.wait()
+            await self._ask_expected(transaction_id)
+        if limit.cancelled_caught and not self._is_waiting(actor.addressable_type):
+            self._has_tried_to_bind = True  # a silent peer delays no further votes
+
+    def _is_binding_pending(self, actor_type: str) -> bool:
+        if self.failure is not None or self._current.is_recorded:
+            return False
+        return self._is_waiting(actor_type) or not self._has_tried_to_bind
+
+    async def _ask_expected(self, transaction_id: TransactionId | None) -> None:
+        if not self._peers_to_ask_first(transaction_id):
+            return
+        async with self._asking_expected:
+            try:
+                self._cleared |= await self._ask_all(self._peers_to_ask_first(transaction_id), self._current.claim)
+            except ConfigurationError as error:
+                self._fail(error)
+            self._wake()
+
+    def _check_agreed(self, actor: AddressableReference) -> None:
+        if self.failure is not None:
+            raise TransactionRefused(str(self.failure))
+        plan = self._current
+        if not plan.is_recorded and self._is_waiting(actor.addressable_type):
+            peers = ", ".join(sorted(map(str, self._others - self._cleared or self._due))) or "its peers"
             raise TransactionRefused(
-                f"{self._topology.own} has a new folder or new actor types, and waits until {peers} can confirm that: "
-                "start all its peers once, and see its log",
+                f"{self._peers.own} has a new folder or new actor types, and waits until {peers} can confirm that: "
+                "start all its peers, and see its log",
                 retryable=True,
             )
-
-    def check_read(self, actor: AddressableReference) -> None:
-        """Raise :class:`TransactionRefused` before the agreement, or for an actor of another host."""
-        self._check_hosted(actor, "pass the same hosts and peers to all nodes")
+        if actor.addressable_type in plan.disputed and actor not in self._host.core.states:
+            raise TransactionRefused(plan.disputed[actor.addressable_type], retryable=plan.objection is None)
 
     def check_state(self, actor: AddressableReference) -> None:
-        """Raise like :meth:`check_read`."""
-        self._check_hosted(actor, "read it with coordinator.snapshot(), which works on any node")
+        """Raise :class:`TransactionRefused` before the agreement, or for an actor of another host."""
+        self._check_agreed(actor)
+        self._placement.check_state(actor)
 
-    def _check_hosted(self, actor: AddressableReference, remedy: str) -> None:
-        self._check_agreed()
-        own, owner_of = self._topology.own, self._resolver.cached_owner
-        if actor not in self._participants.core.states and all(owner_of(form) != own for form in forms(actor)):
-            raise TransactionRefused(f"{actor} does not belong on {own}: {remedy}")
+    def check_read(self, actor: AddressableReference) -> None:
+        """Raise like :meth:`check_state`."""
+        self._check_agreed(actor)
+        self._placement.check_read(actor)
 
     def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
-        """Raise like :meth:`check_read`."""
-        self.check_read(actor)
+        """Raise like :meth:`check_state`."""
+        self._check_agreed(actor)
+        self._placement.check_vote(actor, transaction_id)

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.log.escape import printable
+from orbit_net._base.validation import instance, invalid_argument
 from orbit_net.errors import DecodeError
 from orbit_net.proto.orbit import embedded as proto
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+_HEX_DIGITS: Final = frozenset("0123456789abcdef")
+_ID_DIGITS: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +30,16 @@ class Claim:
     replaces: tuple[int, ...] = ()
     is_binding: bool = False
     is_starting: bool = False
+    starts: tuple[int, ...] = ()
+
+
+def lost_ids(replaces: str | None) -> tuple[int, ...]:
+    """Return the IDs in the argument. Peers know different ones if a replacement was itself lost before all had it."""
+    instance("replaces", replaces, str)
+    texts = (replaces or "").lower().replace(",", " ").split()
+    if not all(_HEX_DIGITS.issuperset(text) and len(text) <= _ID_DIGITS for text in texts):
+        raise invalid_argument("replaces", replaces, "the ID from the error that a start without it raises")
+    return tuple(int(text, 16) for text in texts)
 
 
 def claim_to_proto(claim: Claim, callee: str) -> proto.Claim:
@@ -47,6 +61,7 @@ def claim_to_proto(claim: Claim, callee: str) -> proto.Claim:
         replaces=list(claim.replaces),
         is_binding=claim.is_binding,
         is_starting=claim.is_starting,
+        starts=list(claim.starts),
     )
 
 
@@ -66,4 +81,5 @@ def claim_from_proto(message: proto.Claim, node: str) -> Claim:
         replaces=tuple(message.replaces),
         is_binding=message.is_binding,
         is_starting=message.is_starting,
+        starts=tuple(message.starts),
     )

@@ -24,8 +24,8 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._node.topology import Topology
     from orbit_net._transports.transactions.claims.claim import Claim
+    from orbit_net._transports.transactions.claims.peers import Peers
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.embedded import NodeDescription
     from orbit_net.security import ClusterSecurity
@@ -40,30 +40,35 @@ LONG_TIMEOUT: Final = 15.0
 _log: Final = logging.getLogger("orbit_net.node")
 
 
-class ClaimClient:
-    """Calls the peers of a topology. Methods raise :class:`OrbitError`, and return None for another kind of node."""
+def channels_for(own: NodeId, security: ClusterSecurity | None) -> ChannelFactory:
+    """Return the channels for the client of a node that has no connection pool."""
+    settings = noticing_silence(ChannelSettings(), PeerKind.NODE)
+    if security is not None:
+        settings = security.introduced(own, settings)
+    return ChannelFactory(settings=settings, tls=None if security is None else security.tls)
 
-    def __init__(self, topology: Topology, security: ClusterSecurity | None) -> None:
-        self._topology = topology
-        settings = noticing_silence(ChannelSettings(), PeerKind.NODE)
-        if security is not None:
-            settings = security.introduced(topology.own, settings)
-        self.channels = ChannelFactory(settings=settings, tls=None if security is None else security.tls)
+
+class ClaimClient:
+    """Calls a node's peers. Methods raise :class:`OrbitError`, and return None for another kind of node."""
+
+    def __init__(self, peers: Peers, channels: ChannelFactory) -> None:
+        self._peers = peers
+        self.channels = channels
         self._waits: dict[tuple[NodeId, str, Status | None], LogRateLimiter] = {}
 
-    async def check_claim(self, peer: NodeId, claim: Claim) -> str | None:
+    async def check_claim(self, peer: NodeId, claim: Claim, timeout: float) -> str | None:
         """Return a peer's objection, which is empty if it has none."""
-        request, timeout = claim_to_proto(claim, str(peer)), TIMEOUT if claim.is_starting else LONG_TIMEOUT
-        response = await self._call(peer, lambda stub: stub.check_claim(request, timeout=timeout))
+        request = claim_to_proto(claim, str(peer))
+        response = await self._call(peer, lambda stub: stub.check_claim(request, timeout=timeout, retry=False))
         return None if response is None else response.objection
 
     async def describe(self, peer: NodeId) -> NodeDescription | None:
         """Return what a peer runs."""
-        route = Route(caller=str(self._topology.own), callee=str(peer))
+        route = Route(caller=str(self._peers.own), callee=str(peer))
         return await self._call(peer, lambda stub: stub.describe(route, timeout=LONG_TIMEOUT))
 
     async def _call(self, peer: NodeId, call: Callable[[ClaimServiceStub], Awaitable[Response]]) -> Response | None:
-        async with self.channels.make(str(self._topology.addresses[peer])) as channel:
+        async with self.channels.make(await self._peers.target_of(peer)) as channel:
             try:
                 return await call(ClaimServiceStub(channel))
             except RpcError as error:
@@ -77,4 +82,4 @@ class ClaimClient:
         limiter = self._waits.setdefault((peer, consequence, status), LogRateLimiter.for_connections())
         if limiter.count(anyio.current_time()):
             text = "%s %s until %s responds at %s. Start that node, and check the peers and security of both: %s"
-            _log.warning(text, self._topology.own, consequence, peer, self._topology.addresses[peer], error)
+            _log.warning(text, self._peers.own, consequence, peer, self._peers.addresses.get(peer), error)

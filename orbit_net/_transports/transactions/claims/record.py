@@ -9,17 +9,17 @@ import anyio
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
+from orbit_net._transports.transactions.claims.peers import hosts_by_name
 from orbit_net._transports.transactions.claims.rules import Judge
 from orbit_net._transports.transactions.storage.hosts import read_hosts, write_hosts
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from orbit_net._node.folder import DataFolder
-    from orbit_net._node.topology import Topology
     from orbit_net._transports.transactions.claims.claim import Claim
+    from orbit_net._transports.transactions.claims.peers import Peers
     from orbit_net._transports.transactions.storage.hosts import Host
 
 
@@ -34,40 +34,40 @@ class _Store(Protocol):
 
 
 class _HostsFile:
-    def __init__(self, log: Path) -> None:
+    def __init__(self, log: Callable[[], Path]) -> None:
         self._log = log
 
     def read(self) -> dict[str, Host]:
-        return read_hosts(self._log)
+        return read_hosts(self._log())
 
     def write(self, hosts: Mapping[str, Host]) -> None:
+        log = self._log()
         try:
-            make_directory(self._log, LocalFiles())  # a node that runs no transactions has no vote log
+            make_directory(log, LocalFiles())  # a node that runs no transactions has no vote log
         except OSError as error:
-            raise StorageError(f"failed to create {self._log}: {error}") from error
-        write_hosts(self._log, hosts)
+            raise StorageError(f"failed to create {log}: {error}") from error
+        write_hosts(log, hosts)
 
 
 class ClaimRecord:
-    """The record of a node whose ``storage`` is a folder, or the connection string of a shared log.
+    """The record of a node whose ``storage`` returns the directory of its vote log, or is the URL of a shared log.
 
     It is not cached: several workers may share it, and an operator may delete it. Methods raise :class:`StorageError`.
     """
 
-    def __init__(self, topology: Topology, storage: DataFolder | str) -> None:
-        self._name = str(topology.own)
-        self.hosts = {kind: tuple(sorted(map(str, nodes))) for kind, nodes in topology.hosts.items()}
-        """The hosts of the node's arguments."""
+    def __init__(self, peers: Peers, storage: Callable[[], Path] | str) -> None:
+        self._name = str(peers.own)
+        self._hosts = hosts_by_name(peers) if peers.is_fixed else {}  # a list that is half filled proves nothing
         self._store = _store_of(storage, self._name)
         self._lock = anyio.Lock()
 
     async def read(self) -> Judge:
         """Return the rules with the current record."""
-        return Judge(self._name, self.hosts, await run_to_completion(self._store.read))
+        return Judge(self._name, self._hosts, await run_to_completion(self._store.read))
 
     async def check(self, claim: Claim) -> str | None:
         """Return the objection to a claim. Otherwise store it, if it is binding."""
-        if isinstance(self._store, _HostsFile) or claim.stored_types:  # a shared log's node stores no type
+        if isinstance(self._store, _HostsFile) or claim.log_id:  # a shared log's node stores no type
             async with self._lock:
                 judge = await self.read()
                 if (objection := judge.objection(claim)) is not None:
@@ -77,9 +77,9 @@ class ClaimRecord:
         return None
 
 
-def _store_of(storage: DataFolder | str, node: str) -> _Store:
+def _store_of(storage: Callable[[], Path] | str, node: str) -> _Store:
     if not isinstance(storage, str):
-        return _HostsFile(storage.transactions / "votes")
+        return _HostsFile(storage)
     from orbit_net._transports.transactions.replicas.hosts_table import HostsTable  # noqa: PLC0415 - an extra
 
     return HostsTable(storage, node)

@@ -5,6 +5,7 @@ another. Either mistake would restart actors from their initial state. So each n
 of the actor types that it stores. Its peers record that claim, and object to a later one that differs.
 
 - **Another log** is accepted only if the claim ``replaces`` the recorded one.
+- **An older copy** of the log lacks the start that the peer has recorded. It too needs ``replaces``.
 - **Other hosts** need a move of states, which rewrites the records of the old and the new hosts. A peer that is neither
   may have missed the move. It follows the claimant's own record, unless its own ``hosts`` disagree.
 - **A type without a record** must have the hosts of the peer's arguments, until the claim is binding. After that, a
@@ -34,28 +35,36 @@ class Judge:
     record: Mapping[str, Host]
 
     def recorded_hosts(self, actor_type: str) -> tuple[str, ...]:
-        """Return the hosts that the record has for a type, sorted."""
+        """Return the hosts that a claim or a move has recorded for a type, sorted.
+
+        A ``TransactionNode`` of 0.12.0 has recorded every host that it ever listed, but none with a log.
+        """
+        names = self._named_for(actor_type)
+        return names if any(self.record[name].log_id for name in names) else ()
+
+    def _named_for(self, actor_type: str) -> tuple[str, ...]:
         return tuple(sorted(name for name, host in self.record.items() if actor_type in host.types))
 
     def objection(self, claim: Claim) -> str | None:
         """Return why the claimant must not run, with the remedy."""
         known = self.record.get(claim.node, Host())
-        if claim.stored_types and known.log_id not in (0, claim.log_id, *claim.replaces):
+        if claim.log_id and known.log_id not in (0, claim.log_id, *claim.replaces):
             return (
                 f"the folder {claim.folder} of {claim.node} is new or obsolete: {self.name} knows that its states are "
-                f"in another folder, which was at {known.folder}. Check data= and its volume. If that folder is lost, "
+                f"in another folder, which was at {known.folder}. Check its path and volume. If that folder is lost, "
                 f"pass replaces='{known.log_id:x}': its built-in participants then start from their initial state. "
                 "Never start it on the lost folder again"
+            )
+        if claim.starts and known.log_id == claim.log_id and known.start not in (0, *claim.starts, *claim.replaces):
+            return (
+                f"the folder {claim.folder} of {claim.node} is an older copy: {self.name} knows of a later start, "
+                "whose commits it lacks. Use the current folder, or restore the folders of all nodes from one backup. "
+                f"To accept the loss of those commits on this node alone, pass replaces='{known.start:x}'"
             )
         for actor_type, hosts in claim.hosts.items():
             expected = self._expected_hosts(claim, actor_type)
             if expected and expected != hosts:
-                source = "its folder was last used with" if claim.node == self.name else f"{self.name} has"
-                return (
-                    f"{claim.node} places {actor_type!r} on {_listed(hosts)}, but {source} it on "
-                    f"{_listed(expected)}. Pass the same hosts to all nodes. To change the hosts of stored states, "
-                    "stop all nodes and run orbit_net.transactions.move_states()"
-                )
+                return other_hosts(claim.node, actor_type, hosts, self.name, expected)
         return None
 
     def _expected_hosts(self, claim: Claim, actor_type: str) -> tuple[str, ...]:
@@ -75,17 +84,37 @@ class Judge:
         record = dict(self.record)
         for actor_type in claim.stored_types:
             hosts = claim.hosts[actor_type]
-            for name in set(self.recorded_hosts(actor_type)).difference(hosts):
+            for name in set(self._named_for(actor_type)).difference(hosts):
                 former = record.pop(name)
                 if former.types != {actor_type}:
                     record[name] = replace(former, types=former.types - {actor_type})
             for name in hosts:
                 host = record.get(name, Host())
                 record[name] = replace(host, types=host.types | {actor_type})
-        if claim.stored_types and record[claim.node].log_id != claim.log_id:
-            record[claim.node] = Host(record[claim.node].types, claim.log_id, claim.folder)
+        if claim.log_id:
+            host = record.get(claim.node, Host())
+            if host.log_id != claim.log_id:
+                host = Host(host.types, claim.log_id, claim.folder)
+            record[claim.node] = replace(host, start=claim.starts[-1]) if claim.starts else host
         return record
 
 
-def _listed(names: Iterable[str]) -> str:
-    return ", ".join(names)
+def other_hosts(node: str, actor_type: str, hosts: Iterable[str], judge: str, expected: Iterable[str]) -> str:
+    """Return the objection of the node ``judge`` to the hosts that ``node`` has for a type."""
+    source = "its folder was last used with" if node == judge else f"{judge} has"
+    return (
+        f"{node} places {actor_type!r} on {', '.join(hosts) or 'no node'}, but {source} it on {', '.join(expected)}. "
+        "Pass the same hosts to all nodes. To change the hosts of stored states, stop all nodes and run "
+        "orbit_net.transactions.move_states()"
+    )
+
+
+def obsolete_replaces(claim: Claim) -> str | None:
+    """Return the objection to a claim that declares its own log lost. That would also accept a later loss."""
+    found = {claim.log_id, *claim.starts}.intersection(claim.replaces) - {0}
+    if not found:
+        return None
+    return (
+        f"{claim.node} has replaces='{min(found):x}', which declares its own folder {claim.folder} lost. If this "
+        "folder was restored or found again, remove that argument"
+    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -9,51 +10,61 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._transports.common.auth.member_gate import MemberGate
 from orbit_net._transports.transactions.claims.claim import claim_from_proto
-from orbit_net.errors import DecodeError, StorageError
+from orbit_net.errors import ConfigurationError, DecodeError, StorageError
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.embedded import ClaimResponse, NodeDescription
 from orbit_net.proto.orbit.embedded.services import ClaimServiceBase
 from orbit_net.server import current_call
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection
+    from pathlib import Path
 
-    from orbit_net._node.folder import DataFolder
-    from orbit_net._node.topology import Topology
+    from orbit_net._transports.transactions.claims.peers import Peers
     from orbit_net._transports.transactions.claims.record import ClaimRecord
-    from orbit_net.model import NodeId
     from orbit_net.proto.orbit.embedded import Claim, Route
     from orbit_net.security import ClusterSecurity
 
 
 class ClaimService(ClaimServiceBase):
-    """The service of a node whose ``storage`` is a folder, or the connection string of a shared log.
+    """The service of a node whose ``storage`` returns the directory of its vote log, or is the URL of a shared log.
+
+    A node whose list is not fixed also responds to an unlisted caller, which may be a host that it does not use. It
+    stores no such claim.
 
     Attributes:
         group_members: Returns the members of the node's Raft group.
         on_peer_start: Called with a peer that is about to listen.
+        own_objection: Returns why the node's own states contradict its list, which no new host may then rely on.
     """
 
-    def __init__(self, topology: Topology, storage: DataFolder | str, security: ClusterSecurity | None) -> None:
+    def __init__(self, peers: Peers, storage: Callable[[], Path] | str, security: ClusterSecurity | None) -> None:
         self.group_members: Callable[[], Collection[str]] = tuple
         self.on_peer_start: Callable[[NodeId], None] = lambda peer: None
-        self._topology = topology
+        self.own_objection: Callable[[], Awaitable[str | None]] | None = None
+        self._peers = peers
         self._storage = storage
-        self._peers = {str(peer): peer for peer in topology.others}
-        self._gate = MemberGate(topology.own, topology.addresses.__contains__, security)
+        self._gate = None if security is None else MemberGate(peers.own, lambda node: True, security)
 
     @cached_property
     def record(self) -> ClaimRecord:
         """The claims that this node has accepted."""
         from orbit_net._transports.transactions.claims.record import ClaimRecord  # noqa: PLC0415 - only beside transactions
 
-        return ClaimRecord(self._topology, self._storage)
+        return ClaimRecord(self._peers, self._storage)
 
     async def check_claim(self, request: Claim) -> ClaimResponse:
         """Return the objection to a peer's claim. Any error leaves that peer waiting."""
         peer = self._authenticate(request.route)
         try:
-            objection = await self.record.check(claim_from_proto(request, str(peer)))
+            claim = claim_from_proto(request, str(peer))
+            if peer not in self._peers.addresses:
+                claim = replace(claim, is_binding=False)
+            objection = None
+            if self.own_objection is not None and claim.stored_types - claim.recorded_types:
+                objection = await self.own_objection()
+            objection = objection or await self.record.check(claim)
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error
         except StorageError as error:
@@ -65,14 +76,20 @@ class ClaimService(ClaimServiceBase):
     async def describe(self, request: Route) -> NodeDescription:
         """Return the members of this node's Raft group, and the actor types that it hosts."""
         self._authenticate(request)
-        return NodeDescription(members=sorted(self.group_members()), actor_types=self._topology.hosted_types)
+        hosted = [actor_type for actor_type, nodes in self._peers.hosts.items() if self._peers.own in nodes]
+        return NodeDescription(members=sorted(self.group_members()), actor_types=hosted)
 
     def _authenticate(self, route: Route | None) -> NodeId:
-        own = self._topology.own
+        own = self._peers.own
         if route is None or route.callee != str(own):
             raise GRPCError(Status.FAILED_PRECONDITION, f"{own} responds at this address: correct the caller's peers")
-        if route.caller not in self._peers:
+        try:
+            caller = NodeId.parse(route.caller)
+        except ConfigurationError:
+            caller = own
+        if caller == own or (self._peers.is_fixed and caller not in self._peers.addresses):
             text = f"the caller is not among the other peers of {own}: add it there, and restart {own.key}"
             raise GRPCError(Status.PERMISSION_DENIED, text)
-        self._gate.check(current_call(), self._peers[route.caller])
-        return self._peers[route.caller]
+        if self._gate is not None:
+            self._gate.check(current_call(), caller)
+        return caller

@@ -33,10 +33,9 @@ from orbit_net._transports.transactions.core.messages import (
 )
 from orbit_net._transports.transactions.core.operations import converted_key
 from orbit_net._transports.transactions.core.participant import ParticipantCore
-from orbit_net._transports.transactions.core.refusals import no_vote
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
-from orbit_net._transports.transactions.participating.log_check import OTHER_LOG, LogCheck
+from orbit_net._transports.transactions.participating.log_query import OTHER_LOG, records_other_log
 from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator
 from orbit_net._transports.transactions.sending.manual import UNDECIDED
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
@@ -76,11 +75,11 @@ class Admission(Protocol):
     def verified(self) -> bool:
         """Whether the log is known to be the one that the cluster expects on this node."""
 
-    async def wait_verified(self) -> None:
-        """Wait a limited time for a verification that is in progress."""
+    def must_wait(self, actor: AddressableReference, transaction_id: TransactionId | None) -> bool:
+        """Return whether :meth:`wait_for` must precede a vote, or a read, which has no ``transaction_id``."""
 
-    async def wait_resumed(self) -> None:
-        """Wait until a transaction may begin. Always a checkpoint."""
+    async def wait_for(self, actor: AddressableReference, transaction_id: TransactionId | None) -> None:
+        """Wait a limited time for the checks that are due."""
 
     def check_state(self, actor: AddressableReference) -> None:
         """Check that the program may read the actor's state from this node's log."""
@@ -225,8 +224,6 @@ class ParticipantHost(Openable):
             failed=lambda _: self._calls.end(),
         )
         self._key_forms = KeyForms(node_id, sender, self.driver.tasks)
-        core = self.core
-        self._log_check = LogCheck(node_id, sender, self.driver.tasks, lambda: bool(core.states))
         self._is_recovered = isinstance(self.log, MemoryVoteLog) and not self.log.writes  # nothing to recover
         self._warned: set[TransactionId] = set()
         self._calls = Replies()
@@ -269,11 +266,6 @@ class ParticipantHost(Openable):
             _log.info("%s recovered %d in-doubt votes from its log", self.node_id, len(stored.votes))
         self.driver.do(self.core.recover(stored, anyio.current_time()))
         self._is_recovered = True
-        directory = local_directory(self.log)
-        if directory is not None:
-            assert isinstance(self.log, DiskVoteLog)
-            is_verified_elsewhere = self.admission is not None
-            self._log_check.start(directory, 0 if is_verified_elsewhere else self.log.log_id)
         _emit_recovered(self.node_id, stored.votes)
         return self
 
@@ -293,12 +285,6 @@ class ParticipantHost(Openable):
             raise StorageError(f"the transaction participants of {self.node_id} have failed: {failure}") from failure
         raise ConfigurationError("the transaction participants are not open: use them inside 'async with'")
 
-    async def verify_log(self) -> None:
-        """Raise :class:`ConfigurationError` if another node reports that this node's states are in another folder."""
-        await self._log_check.check_all(self._behaviours)
-        if self._log_check.refusal is not None:
-            raise ConfigurationError(self._log_check.refusal)
-
     # --- actors ----------------------------------------------------------------------------------
 
     def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
@@ -306,6 +292,10 @@ class ParticipantHost(Openable):
         committed = TransactionState(StateKind.COMMITTED)
         actors = self.core.actors_of(transaction_id)
         return sorted(actors, key=lambda actor: self.core.status(actor, transaction_id) != committed)
+
+    def voting_actors(self) -> list[AddressableReference]:
+        """Return the actors that have a prepared state."""
+        return [actor for (actor, _), state in self.core.votes.items() if state is not None]
 
     def state(self, reference: AddressableReference) -> Any:
         """Return a copy of an actor's committed state."""
@@ -315,24 +305,17 @@ class ParticipantHost(Openable):
             )
         admission = self.admission
         if admission is not None:
-            admission.check_state(reference)
-        if self._log_check.refusal is not None:
-            raise TransactionRefused(self._log_check.refusal)
+            admission.check_state(as_text(reference))
         return self.core.state(reference)
 
     @checkpoint_failures
     async def read(self, actor: AddressableReference) -> str:
         """Return an actor's committed state as JSON, once it is durable."""
-        admission = self.admission
-        if admission is not None:
-            await admission.wait_verified()
-            admission.check_read(actor)
         self._check()
-        if self._log_check.is_due(actor.addressable_type):
-            await self._log_check.check(actor.addressable_type)
-            if self._log_check.refusal is not None:
-                raise TransactionRefused(self._log_check.refusal)
-            self._check()
+        await self._wait_for_admission(actor, None)
+        if self.admission is not None:
+            self.admission.check_read(as_text(actor))
+        self._check()
         text = self.core.text(actor)
         await self.driver.sync()
         return text
@@ -382,13 +365,27 @@ class ParticipantHost(Openable):
         self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]
     ) -> TransactionVote:
         """Prepare operations on an actor and return its vote."""
+        await self._wait_for_admission(actor, transaction_id)
+        return await self._vote(actor, transaction_id, operations)
+
+    async def _wait_for_admission(self, actor: AddressableReference, transaction_id: TransactionId | None) -> None:
+        admission = self.admission
+        if admission is not None and self.driver.serving and admission.must_wait(actor, transaction_id):
+            await admission.wait_for(actor, transaction_id)
+
+    @checkpoint_failures
+    async def _vote(
+        self, actor: AddressableReference, transaction_id: TransactionId, operations: Sequence[TransactionOperation]
+    ) -> TransactionVote:
         answer = await self._carry_out(actor, Prepare(transaction_id, tuple(operations)))
         assert isinstance(answer, Vote)
         return answer.vote
 
-    def needs_queries(self, actor: AddressableReference) -> bool:
+    def needs_queries(self, actor: AddressableReference, transaction_id: TransactionId) -> bool:
         """Return whether a vote for an actor in text form depends on other nodes; see :meth:`prepare_at_home`."""
-        return self._log_check.is_due(actor.addressable_type) or bool(self._other_homes(actor))
+        if self.admission is not None and self.admission.must_wait(actor, transaction_id):
+            return True
+        return bool(self._other_homes(actor))
 
     def _other_homes(self, actor: AddressableReference) -> dict[NodeId, Key]:
         """Return the nodes to ask before a vote for an actor in text form; see :mod:`.key_forms`."""
@@ -401,28 +398,18 @@ class ParticipantHost(Openable):
         operations: Sequence[TransactionOperation],
         timeout: float,
     ) -> TransactionVote:
-        """Do what :meth:`prepare` does, but vote no if other nodes report that the actor's state is elsewhere.
-
-        It may be in another folder of this node, or on another node under another form of its key.
-        """
-        admission = self.admission
-        if admission is not None and not admission.verified:
-            await admission.wait_verified()  # until then the directory names no nodes
-        if self._log_check.is_due(actor.addressable_type):
-            self._check()
-            await self._log_check.check(actor.addressable_type, timeout)
-            if self._log_check.refusal is not None and self.core.status(actor, transaction_id) is None:
-                return no_vote(self._log_check.refusal)
+        """Do what :meth:`prepare` does, but vote no if another node has the actor under another form of its key."""
+        await self._wait_for_admission(actor, transaction_id)  # until then the directory names no nodes
         homes = self._other_homes(actor)
         # A duplicate must get the same vote as the original.
         if not homes or self.core.status(actor, transaction_id) is not None:
-            return await self.prepare(actor, transaction_id, operations)
+            return await self._vote(actor, transaction_id, operations)
         self._check()
         with self._key_forms.checking(actor):
             objection = await self._key_forms.objection(actor, homes, timeout)
             if objection is not None and self.core.status(actor, transaction_id) is None:
                 return objection
-            return await self.prepare(actor, transaction_id, operations)
+            return await self._vote(actor, transaction_id, operations)
 
     def _usage(self, actor: AddressableReference) -> TransactionState:
         """Return COMMITTED if the actor has a state on this node, PREPARED if it may get one, and otherwise UNKNOWN."""
@@ -443,9 +430,8 @@ class ParticipantHost(Openable):
 
     async def _carry_out(self, actor: AddressableReference, order: Prepare | Commit | Abort) -> TransactionMessage:
         """Execute a request and wait for its response. Raises :class:`StorageError` if the log fails or closes."""
-        admission = self.admission
-        if admission is not None and not admission.verified:
-            await self._wait_verified(admission, actor, order)
+        if isinstance(order, Commit) and self.admission is not None and not self.admission.verified:
+            self._check_has_vote(actor, order)
         answers: list[TransactionMessage | None] = []
         done = anyio.Event()
 
@@ -464,12 +450,8 @@ class ParticipantHost(Openable):
             raise StorageError(f"the transaction participants of {self.node_id} were closed")
         return answer
 
-    async def _wait_verified(
-        self, admission: Admission, actor: AddressableReference, order: Prepare | Commit | Abort
-    ) -> None:
-        if isinstance(order, Prepare):
-            await admission.wait_verified()
-        elif isinstance(order, Commit) and self.core.status(actor, order.transaction_id) is None:
+    def _check_has_vote(self, actor: AddressableReference, order: Commit) -> None:
+        if self.core.status(actor, order.transaction_id) is None:
             # The vote may be in a log that comes back. A refusal would make the coordinator drop its decision.
             raise InvocationFailed(
                 f"{self.node_id} cannot commit {order.transaction_id} yet: it has no vote for it, and its "
@@ -518,7 +500,7 @@ class ParticipantHost(Openable):
         self._check()
         if transaction_id.id == NIL_UUID and not transaction_id.created_at:
             log_id = transaction_id.log_id
-            if log_id and await self._log_check.objects_to(transaction_id.coordinator, log_id):
+            if log_id and await records_other_log(local_directory(self.log), transaction_id.coordinator, log_id):
                 return OTHER_LOG
             return self._usage(as_text(actor))
         state = self.core.status(actor, transaction_id)

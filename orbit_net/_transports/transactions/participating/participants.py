@@ -107,8 +107,8 @@ class DurableParticipants(Openable):
     def state(self, reference: AddressableReference) -> Any:
         """Return a copy of an actor's committed state.
 
-        Raises :class:`TransactionRefused` if its type is not registered, or if the node has lost its log. Raises
-        :class:`ConfigurationError` before the log has been opened.
+        Raises :class:`TransactionRefused` if its type is not registered, if it belongs on another node, or if the node
+        may have lost its log. Raises :class:`ConfigurationError` before the log has been opened.
         """
         return self._host.state(reference)
 

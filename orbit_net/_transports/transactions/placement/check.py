@@ -9,17 +9,17 @@ A state is *misplaced* if some form of its key leads to another node, and none l
   of a pinned type are exempt, unless the history shows that a coordinator has written them. A log without that file
   gets it from the states that it has.
 
-Any other misplaced state keeps the node from opening. Afterwards, a static resolver is checked again whenever it gains
-a host, or has not listed this node for a while, and a finding is logged. States without any owner are looked up again,
-with backoff. The hosts that it lists are recorded, because a later move of the states needs their folders.
+Any other misplaced state keeps the node from opening. If the resolver did not place all states then, or a static one
+changes later, the check is repeated before the next vote, and the node refuses votes while it fails.
+
+An actor without a state is served only where a static resolver places it, except in a manual transaction.
 """
 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -32,15 +32,14 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.escape import quoted
 from orbit_net._transports.common.directory.lookup import Lookup
 from orbit_net._transports.common.directory.static import StaticNodeResolver
+from orbit_net._transports.transactions.placement.hosts_resolver import FixedResolver
 from orbit_net._transports.transactions.placement.owners import LOOKUPS_PER_TURN, forms
-from orbit_net._transports.transactions.storage.hosts import add_hosts
 from orbit_net._transports.transactions.storage.marks import PINNED, read_mark, write_mark
-from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.errors import ConfigurationError, StorageError, TransactionRefused
 from orbit_net.model import NodeId, NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from pathlib import Path
 
     from orbit_net._transports.common.directory.resolver import NodeResolver
     from orbit_net._transports.transactions.placement.custody import Inventory
@@ -50,8 +49,10 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.transactions")
 
-_FILL_TIME: Final = 10.0
-"""Seconds that a program gets to start its server and list its node. Also the first delay of the backoff."""
+_WAIT: Final = 2.0
+"""Seconds that a vote waits for a check: enough for 50,000 states. After that it proceeds."""
+_RETRY: Final = 10.0
+"""Seconds before pins are written again after a failure."""
 _MAX_QUEUED: Final = 10_000
 """New states that wait for their lookup. Further ones are dropped: any one of them suffices to pin its type."""
 
@@ -65,37 +66,53 @@ class _Findings:
 
 
 class PlacementCheck:
-    """Compares the states of one open node with its resolver."""
+    """Compares the actors of one node with its resolver. It is the node's ``Admission``, unless claims add to it."""
+
+    verified = True
 
     def __init__(self, node_id: NodeId, resolver: NodeResolver, inventory: Inventory) -> None:
         self._node_id = node_id
         self._resolver = resolver
         self._inventory = inventory
+        self._is_static = isinstance(resolver, StaticNodeResolver)
+        self._is_fixed = isinstance(resolver, FixedResolver)
         self._cached_owner: Callable[[AddressableReference], object] | None = getattr(resolver, "cached_owner", None)
         self._pinned: set[str] | None = None
         """None while it is unknown, which exempts all types."""
         self._created: set[AddressableReference] = set()
         self._has_created = anyio.Event()
-        self._may_have_changed = anyio.Event()
-        self._is_waiting_for_resolver = False
+        self._refusal: str | None = None
+        self._is_due = False
+        self._changes = 0
+        self._wanted = anyio.Event()
+        self._checked = Signal()
+
+    # --- stored states ---------------------------------------------------------------------------
 
     async def verify(self) -> None:
-        """Raise :class:`ConfigurationError` for misplaced states, or if this node's states are in another folder."""
-        if self._inventory.is_in_custody and not isinstance(self._resolver, StaticNodeResolver):
-            return  # the homes of an OrbitNode follow its states
+        """Raise :class:`ConfigurationError` for misplaced states."""
         self._pinned = self._stored_pins()
+        if self._cached_owner is None:
+            return
+        is_complete = await self._check()
+        if self._refusal is not None:
+            raise ConfigurationError(self._refusal)
+        self._is_due = not is_complete
+
+    async def _check(self) -> bool:
+        """Update the refusal, and return whether the resolver has placed every state."""
+        actors = self._inventory.actors()
         listed = Lookup(self._resolver).nodes()
         if listed and not self._is_among(listed):
-            return
-        if self._cached_owner is not None:
-            findings = await self._survey(self._inventory.actors())
-            if misplaced := self._without_pinned(findings.misplaced):
-                raise ConfigurationError(self._describe(misplaced))
-        await self._inventory.verify_log()
+            return not actors
+        findings = await self._survey(actors)
+        misplaced = self._without_pinned(findings.misplaced)
+        self._refusal = self._describe(misplaced) if misplaced else None
+        return not findings.unplaced
 
     def _stored_pins(self) -> set[str] | None:
-        if self._inventory.is_in_custody:
-            return set()  # an EmbeddedNode votes only for the actors that are placed on it
+        if self._is_fixed:
+            return set()
         stored = None
         if (directory := self._inventory.directory) is not None:
             with suppress(StorageError):  # an unreadable file is rebuilt
@@ -106,60 +123,127 @@ class PlacementCheck:
         return any(info.id == self._node_id and info.status is NodeStatus.ACTIVE for info in nodes)
 
     def start(self) -> None:
-        """Start to record pins, and to check a static resolver, unless the node's owner tracks the states."""
-        if self._inventory.is_in_custody or self._cached_owner is None:
+        """Start to record pins, and to repeat the check when it is due."""
+        if self._is_fixed or self._cached_owner is None:
             return
-        directory = self._inventory.directory
-        self._inventory.watch_votes(self._on_vote)
-        if directory is not None:
-            self._inventory.start_task(self._record_pins, directory / PINNED)
-        if isinstance(self._resolver, StaticNodeResolver):
-            self._inventory.start_task(self._watch, self._resolver)
-            if directory is not None:
-                self._inventory.start_task(_record_hosts, self._resolver, directory)
+        self._inventory.start_task(self._record_pins)
+        self._inventory.start_task(self._watch, self._listed_hosts())
 
-    async def _watch(self, resolver: StaticNodeResolver) -> None:
-        unsubscribe = _on_new_host(resolver, self._repeat)
-        try:
-            misplaced = await self._wait_for_misplaced(resolver)
-            _log.error("the placement check of transaction states failed: %s", self._describe(misplaced))
-        finally:
-            unsubscribe()
+    def _listed_hosts(self) -> set[tuple[NodeId, str]]:
+        """Return each active node of a static resolver with each actor type that it hosts."""
+        listed = self._resolver.nodes if isinstance(self._resolver, StaticNodeResolver) else ()
+        active = [info for info in listed if info.status is NodeStatus.ACTIVE]
+        return {(info.id, kind) for info in active for kind in info.capabilities.addressable_types}
 
-    def _repeat(self) -> None:
-        self._may_have_changed.set()
+    async def _watch(self, hosts: set[tuple[NodeId, str]]) -> None:
+        call_soon = loop_caller()  # nodes on several threads may share the resolver
 
-    def _on_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
-        if self._is_waiting_for_resolver:  # a transaction has found this node, so the resolver is probably filled
-            self._is_waiting_for_resolver = False
-            self._may_have_changed.set()
-        if transaction_id.log_id or self._inventory.has_state(actor) or self._inventory.directory is None:
+        def on_change(*_: object) -> None:
+            nonlocal hosts
+            before, hosts = hosts, self._listed_hosts()
+            if hosts - before or (hosts != before and self._refusal is not None):
+                self._changes += 1
+                self._is_due = True
+                with suppress(RuntimeError):  # the event loop has closed
+                    call_soon(self._want_check)
+
+        with ExitStack() as subscription:
+            if isinstance(self._resolver, StaticNodeResolver):
+                subscription.callback(self._resolver.subscribe(on_change))
+                on_change()
+            while True:
+                await self._wanted.wait()
+                self._wanted = anyio.Event()
+                await self._repeat_check()
+
+    def _want_check(self) -> None:
+        self._wanted.set()
+
+    async def _repeat_check(self) -> None:
+        if not self._is_due:
             return
-        if actor.addressable_type not in (self._pinned or ()) and len(self._created) < _MAX_QUEUED:
+        changes, before = self._changes, self._refusal
+        await self._check()
+        if self._refusal is not None and before is None:
+            _log.error("the placement check of transaction states failed: %s", self._refusal)
+        self._is_due = changes != self._changes
+        self._checked.set()
+
+    @property
+    def is_passed(self) -> bool:
+        """Whether no check is due, and the last one has found no misplaced state."""
+        return not self._is_due and self._refusal is None
+
+    async def settled_refusal(self) -> str | None:
+        """Wait a limited time for a check that is due, and return why the node refuses votes."""
+        with anyio.move_on_after(_WAIT):
+            while self._is_due:
+                self._want_check()
+                await self._checked.wait()
+        return self._refusal
+
+    # --- admission -------------------------------------------------------------------------------
+
+    def must_wait(self, actor: AddressableReference, transaction_id: TransactionId | None) -> bool:
+        """Return whether a check is due."""
+        return self._is_due
+
+    async def wait_for(self, actor: AddressableReference, transaction_id: TransactionId | None) -> None:
+        """Wait a limited time for a check that is due."""
+        await self.settled_refusal()
+
+    def check_state(self, actor: AddressableReference) -> None:
+        """Raise :class:`TransactionRefused` for an actor that is neither stored nor placed here."""
+        if self._cached_owner is None or self._inventory.has_state(actor) or self._is_pinned(actor):
+            return
+        owner = self._owner(actor)
+        is_unfilled = self._is_static and not self._is_among(Lookup(self._resolver).nodes())
+        if owner != self._node_id and (owner is not None or self._is_fixed or is_unfilled):
+            raise TransactionRefused(
+                f"{actor} does not belong on {self._node_id} by its resolver: read it with coordinator.snapshot(), "
+                "which works on any node"
+            )
+
+    def check_read(self, actor: AddressableReference) -> None:
+        """Raise :class:`TransactionRefused` while states are misplaced, or for a new actor of another host."""
+        self._check_passed()
+        if not self._inventory.has_state(actor) and not self._is_pinned(actor):
+            self._check_placed_here(actor)
+
+    def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
+        """Raise like :meth:`check_read`. A manual transaction may choose the node, which pins the actor's type."""
+        self._check_passed()
+        if self._inventory.has_state(actor):
+            return
+        if transaction_id.log_id or self._is_fixed:
+            self._check_placed_here(actor)
+        elif self._cached_owner is not None and not self._is_pinned(actor) and len(self._created) < _MAX_QUEUED:
             self._created.add(actor)
             self._has_created.set()
 
-    async def _wait_for_misplaced(self, resolver: StaticNodeResolver) -> dict[AddressableReference, NodeId]:
-        """Check the states whenever the result may differ, until some are misplaced."""
-        backoff = _FILL_TIME
-        has_waited = False
-        self._is_waiting_for_resolver = True
-        while True:
-            self._may_have_changed = anyio.Event()
-            is_complete = False
-            actors = self._inventory.actors()
-            if not actors or has_waited or self._is_among(resolver.nodes):
-                findings = await self._survey(actors)
-                if misplaced := self._without_pinned(findings.misplaced):
-                    return misplaced
-                is_complete = not findings.unplaced
-            if is_complete:
-                self._is_waiting_for_resolver = False
-            with anyio.move_on_after(inf if is_complete else backoff) as wait:
-                await self._may_have_changed.wait()
-            has_waited = wait.cancelled_caught
-            if has_waited:
-                backoff *= 2
+    def _check_passed(self) -> None:
+        if self._refusal is not None:
+            raise TransactionRefused(self._refusal)
+
+    def _check_placed_here(self, actor: AddressableReference) -> None:
+        if not self._is_static:  # another resolver's cache may be outdated
+            return
+        owner = self._owner(actor)
+        if owner != self._node_id and (owner is not None or self._is_fixed):
+            raise TransactionRefused(
+                f"{actor} does not belong on {self._node_id}: pass the same hosts and peers to all nodes",
+                retryable=not self._is_fixed and not self._is_among(Lookup(self._resolver).nodes()),
+            )
+
+    # --- pins ------------------------------------------------------------------------------------
+
+    @property
+    def pinned_types(self) -> frozenset[str]:
+        """The actor types that the program is known to place with ``node=``."""
+        return frozenset(self._pinned or ())
+
+    def _is_pinned(self, actor: AddressableReference) -> bool:
+        return self._pinned is not None and actor.addressable_type in self._pinned
 
     def _without_pinned(self, misplaced: dict[AddressableReference, NodeId]) -> dict[AddressableReference, NodeId]:
         for actor in self._inventory.possibly_manual(misplaced):
@@ -167,7 +251,7 @@ class PlacementCheck:
                 del misplaced[actor]
         return misplaced
 
-    async def _record_pins(self, path: Path) -> None:
+    async def _record_pins(self) -> None:
         """Look up the states that manual transactions create, and store the types that the resolver did not place."""
         if self._pinned is None:
             self._created.update(self._inventory.possibly_manual(self._inventory.actors()))
@@ -180,10 +264,10 @@ class PlacementCheck:
                 findings = await self._survey(actors)
                 pinned = {actor.addressable_type for actor in (*findings.misplaced, *findings.unplaced)}
                 pinned.update(self._pinned or ())
-                if pinned != self._pinned:
-                    await run_to_completion(write_mark, path, sorted(pinned))
+                if pinned != self._pinned and (directory := self._inventory.directory) is not None:
+                    await run_to_completion(write_mark, directory / PINNED, sorted(pinned))
             except StorageError:  # transactions report a failure of the disk
-                await anyio.sleep(_FILL_TIME)
+                await anyio.sleep(_RETRY)
             else:
                 self._pinned = pinned
                 self._created.difference_update(actors)
@@ -223,45 +307,6 @@ class PlacementCheck:
             f"{quoted(str(actor))} on {owner}, where they would restart from their initial state. Stop all nodes. Then "
             "restore the previous list of nodes, or move the states with orbit_net.transactions.move_states()"
         )
-        if not self._inventory.is_in_custody and self._inventory.possibly_manual(misplaced):
+        if not self._is_fixed and self._inventory.possibly_manual(misplaced):
             text += f". If the program places these actors with node=, delete votes/{PINNED} instead"
         return text
-
-
-async def _record_hosts(resolver: StaticNodeResolver, log: Path) -> None:
-    """Store each host that the resolver lists, now or later, beside the vote log in the directory ``log``."""
-    gained = Signal()
-    unsubscribe = _on_new_host(resolver, gained.set)
-    recorded: set[tuple[NodeId, str]] = set()
-    try:
-        while True:
-            while not (new := _hosts(resolver) - recorded):
-                await gained.wait()
-            recorded |= new
-            try:
-                await run_to_completion(add_hosts, log, new)
-            except StorageError as error:
-                _log.warning("failed to record the listed nodes for a later move_states(): %s", error)
-    finally:
-        unsubscribe()
-
-
-def _on_new_host(resolver: StaticNodeResolver, callback: Callable[[], None]) -> Callable[[], None]:
-    """Call ``callback`` on this event loop when the resolver gains a host. Returns a function that unsubscribes."""
-    call_soon = loop_caller()  # nodes on several threads may share the resolver
-    hosts = _hosts(resolver)
-
-    def on_change(node: NodeId, status: NodeStatus) -> None:
-        nonlocal hosts
-        before, hosts = hosts, _hosts(resolver)
-        if hosts - before:
-            with suppress(RuntimeError):  # the event loop has closed
-                call_soon(callback)
-
-    return resolver.subscribe(on_change)
-
-
-def _hosts(resolver: StaticNodeResolver) -> set[tuple[NodeId, str]]:
-    """Return each active node with each actor type that it hosts."""
-    active = [info for info in resolver.nodes if info.status is NodeStatus.ACTIVE]
-    return {(info.id, kind) for info in active for kind in info.capabilities.addressable_types}

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._transports.common.feature_settings import ParticipantConfig
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
 from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core.records import Stored
+from orbit_net._transports.transactions.participating.host import Admission
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog, local_directory
 from orbit_net._transports.transactions.storage.log import MemoryVoteLog
@@ -16,18 +17,24 @@ from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine
+    from pathlib import Path
 
     from orbit_net._transports.transactions.node import TransactionNode
-    from orbit_net._transports.transactions.participating.host import Admission
     from orbit_net._transports.transactions.participating.participants import DurableParticipants
-    from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
+
+
+class Custodian(Admission, Protocol):
+    """An admission that replaces the node's own, and also guards its coordinator."""
+
+    async def wait_resumed(self) -> None:
+        """Wait until a transaction may begin. Always a checkpoint."""
 
 
 class Custody:
     """Puts the state of ``node`` under the control of ``admission``."""
 
-    def __init__(self, node: TransactionNode, admission: Admission) -> None:
+    def __init__(self, node: TransactionNode, admission: Custodian) -> None:
         self._host = host_of(node.participants)
         self._core = self._host.core
         self._host.admit_with(admission)
@@ -43,6 +50,10 @@ class Custody:
     def used(self) -> bool:
         """Whether any actor has a committed state."""
         return bool(self._core.states)
+
+    def has_state(self, actor: AddressableReference) -> bool:
+        """Return whether an actor has a committed state."""
+        return actor in self._core.states
 
     async def export(self) -> Stored:
         """Return the committed states and the history of this moment, once they are durable."""
@@ -64,17 +75,15 @@ class Inventory:
         self._host = host = host_of(participants)
         self._core = host.core
         self._tasks = host.driver.tasks
-        self.is_in_custody = host.admission is not None
-        self.directory = local_directory(host.log)
+
+    @property
+    def directory(self) -> Path | None:
+        """The directory of the vote log, if it has one."""
+        return local_directory(self._host.log)
 
     def actors(self) -> list[AddressableReference]:
         """Return the actors with a committed or prepared state."""
-        prepared = [actor for (actor, _), state in self._core.votes.items() if state is not None]
-        return [*self._core.states, *prepared]
-
-    async def verify_log(self) -> None:
-        """Raise :class:`ConfigurationError` if another node reports that this node's states are in another folder."""
-        await self._host.verify_log()
+        return [*self._core.states, *self._host.voting_actors()]
 
     def has_state(self, actor: AddressableReference) -> bool:
         """Return whether an actor has a committed state."""
@@ -92,10 +101,6 @@ class Inventory:
             return []
         coordinated = {actor for actor, identity in known if identity.log_id}
         return [actor for actor in actors if (has_pruned_manual or actor in manual) and actor not in coordinated]
-
-    def watch_votes(self, callback: Callable[[AddressableReference, TransactionId], None]) -> None:
-        """Call ``callback`` before each vote. Not for participants in a :class:`Custody`, which uses the same hook."""
-        self._core.admit_with(callback)
 
     def start_task(self, task: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
         """Run a task until the participants close."""

@@ -16,13 +16,17 @@ _UNUSED: Final = TcpAddress("localhost", 1)
 """The address of each node in a move. Only its name decides which actors a node gets."""
 
 
+class FixedResolver(StaticNodeResolver):
+    """A list that is complete from the start and the same on all nodes, and that places every actor."""
+
+
 def resolver_of(hosts: Mapping[str, Collection[NodeId]], addresses: Mapping[NodeId, TcpAddress]) -> StaticNodeResolver:
     """Return a resolver that lists each node of ``addresses``, with the actor types that ``hosts`` gives it."""
     nodes = []
     for node, address in addresses.items():
         types = tuple(actor_type for actor_type, its_hosts in hosts.items() if node in its_hosts)
         nodes.append(NodeInfo(node, address.host, address.port, NodeCapabilities(types)))
-    return StaticNodeResolver(nodes)
+    return FixedResolver(nodes)
 
 
 def arguments_for_hosts(

@@ -14,7 +14,7 @@ So every state is always in some folder, and a log that opens has either all of 
 No plan is stored: a second run plans again from the folders, where equal copies in marked logs count as one. The marks
 name all logs, so that a repetition cannot omit one that has the only copy of a state.
 
-A finished move replaces each folder's list of hosts, to which a running node adds those of its resolver. A later move
+A finished move replaces each folder's list of hosts, to which a running node adds the claims of its peers. A later move
 is refused without the folder of a listed host of a type that the given folders store or host. If only the new resolver
 has the host's type, it is refused if that host had states after the last move, and otherwise logs a warning.
 
@@ -45,6 +45,7 @@ from orbit_net._transports.transactions.placement.owners import LOOKUPS_PER_TURN
 from orbit_net._transports.transactions.storage.disk import DiskLog
 from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
 from orbit_net._transports.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
+from orbit_net._transports.transactions.storage.starts import add_start, read_starts
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId
 
@@ -165,6 +166,7 @@ class _Folder:
         self.mark: dict[str, int] = read_mark(self.votes_path / MOVING, dict) or {}
         self.pinned: list[str] = read_mark(self.votes_path / PINNED, list) or []
         self.hosts = read_hosts(self.votes_path)
+        self.starts = read_starts(self.votes_path, self.votes.log_id)
         self.rejected: set[AddressableReference] = set()
         self.leaving: defaultdict[NodeId, set[AddressableReference]] = defaultdict(set)
 
@@ -225,16 +227,21 @@ def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> 
 
 
 def _check_none_replaced(folders: Mapping[NodeId, _Folder], new: Collection[NodeId]) -> None:
-    """Raise :class:`ConfigurationError` if the last move has left a node's states in another folder. Blocks."""
+    """Raise :class:`ConfigurationError` if a node's states are in another folder, or a newer copy. Blocks."""
     for node, folder in folders.items():
         for host in {other.hosts.get(str(node), Host()) for other in folders.values()}:
+            if host.log_id == folder.votes.log_id and host.start not in (0, *folder.starts):
+                raise ConfigurationError(
+                    f"cannot move states: {folder.path} is an older copy of the folder of {node}. Pass the current "
+                    f"one. If that is lost, first run all nodes, and this one with replaces='{host.start:x}'"
+                )
             if host.log_id in (0, folder.votes.log_id):
                 continue
             # A node that keeps its logs in memory has another temporary folder in each move.
             is_gone = Path(host.folder) == folder.path or not os.path.exists(Path(host.folder, "votes"))
             if not (node in new and is_gone):
                 raise ConfigurationError(
-                    f"cannot move states: the last move has left the states of {node} in {host.folder}, and "
+                    f"cannot move states: the other nodes know of states of {node} in {host.folder}, and "
                     f"{folder.path} has another vote log. Pass that folder, or put it in this one's place. If it is "
                     "lost or obsolete, remove it and list the node in new="
                 )
@@ -318,11 +325,14 @@ def _hosts_after(folders: Mapping[NodeId, _Folder], listed: Listing) -> dict[str
         if set(folder.states).difference(folder.rejected, *folder.leaving.values()):
             holders.add(folder.node)
     for node in holders:
-        hosts[str(node)] = Host(listed.get(node, frozenset()), folders[node].votes.log_id, str(folders[node].path))
+        folder = folders[node]
+        hosts[str(node)] = Host(listed.get(node, frozenset()), folder.votes.log_id, str(folder.path), folder.starts[-1])
     return hosts
 
 
 async def _carry_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> None:
+    for folder in folders.values():  # a copy from before the move is then an older one
+        folder.starts = await run_to_completion(add_start, folder.votes_path, folder.votes.log_id)
     hosts = _hosts_after(folders, listed)
     receivers = {node for folder in folders.values() for node in folder.leaving}
     # Receivers first: with the new list, they would serve initial states and could not notice it.

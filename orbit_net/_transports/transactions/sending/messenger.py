@@ -56,6 +56,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+    from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._transports.common.directory.resolver import NodeResolver
     from orbit_net._transports.transactions.core.messages import Read, TransactionMessage
     from orbit_net._transports.transactions.sending.batch_client import NodeMessage, PostedBroadcast
@@ -342,8 +343,13 @@ class Messenger(Openable):
                 self._beside_pool.drop(address)  # the next query connects without a backoff
             raise
 
+    @property
+    def channel_factory(self) -> ChannelFactory:
+        """Creates channels with the settings of the pool, for calls beside it."""
+        return self.pool._channels  # noqa: SLF001 - not public
+
     def _new_channels(self) -> CallChannels:
-        return CallChannels(self.pool._channels, self.tasks)  # noqa: SLF001 - not public
+        return CallChannels(self.channel_factory, self.tasks)
 
     @checkpoint_failures
     async def ask_coordinator(self, node: NodeId, message: TransactionMessage) -> TransactionMessage | None:

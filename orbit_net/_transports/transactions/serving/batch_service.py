@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from functools import partial
+from itertools import repeat
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import anyio
@@ -217,7 +218,7 @@ class _Session:
             return True
         if message is None or not orders or any(actor.addressable_type not in host.types for actor in orders):
             return False
-        if isinstance(message, Prepare) and any(map(host.needs_queries, orders)):
+        if isinstance(message, Prepare) and any(map(host.needs_queries, orders, repeat(message.transaction_id))):
             return False
         _Request(self, request.number, message).ask(host, orders, self._now)
         return True

@@ -61,6 +61,7 @@ from orbit_net._transports.transactions.serving.authorization import (
 from orbit_net._transports.transactions.serving.batch_service import ExchangeService
 from orbit_net._transports.transactions.serving.introduction import Introduction, hosts_in
 from orbit_net._transports.transactions.serving.recovery import Origin, Recovery
+from orbit_net._transports.transactions.serving.wiring import ServiceWiring
 from orbit_net._transports.transactions.transaction_id import find_id, is_manual, is_shared, name_of, reference_of
 from orbit_net._transports.transactions.transport import (
     COORDINATOR_TYPE,
@@ -167,22 +168,21 @@ class TransactionService(TransactionServiceBase):
         self.gate = TransactionGate(node_id, resolver, security, sender)
         self._sender = sender
         self._is_secured = security is not None
-        self._hosts: Callable[[], Iterable[NodeId]] | None = None
-        """Returns the nodes that may have participants, if the sender's resolver does not list them."""
         self._version = version
         self._clock = clock
         self._started = clock()
 
         self._exchange = ExchangeService(self)
         self._branch_recovery = Recovery(self, sender)
+        self._wiring = ServiceWiring(self._branch_recovery, self._broadcast_in_process)
         self._unreached = KeyedLogRateLimiter()
         self._failed_decisions = KeyedLogRateLimiter()
         self._interrupted: BoundedDict[int, float] = BoundedDict(_INTERRUPTED_TARGETS)
         """By the hash of a target's name: when a delivery began that its request did not outlast."""
 
     def __mapping__(self) -> dict[str, Handler]:
-        """Return the handlers of this service and of the batching exchange stream."""
-        handlers = super().__mapping__() | self._exchange.__mapping__()
+        """Return the handlers of this service, of the batching exchange stream, and of the node's claims."""
+        handlers = super().__mapping__() | self._exchange.__mapping__() | self._wiring.further_handlers
         if self._has_authorize_hook:  # the gate would take a call on grpclib's server for a direct one, and allow it
             return {path: on_own_server(handler) for path, handler in handlers.items()}
         return handlers
@@ -197,7 +197,7 @@ class TransactionService(TransactionServiceBase):
             return
         messenger.own_node.add_server(server)
         if not self._is_secured:
-            hosts = self._hosts or partial(hosts_in, messenger.resolver)
+            hosts = self._wiring.hosts or partial(hosts_in, messenger.resolver)
             Introduction(server, messenger, hosts, self._new_id).register()
 
     def _new_id(self) -> TransactionId | None:
@@ -588,6 +588,11 @@ class TransactionService(TransactionServiceBase):
 
     def __repr__(self) -> str:
         return f"<TransactionService of {self.node_id}, {self.participants!r}>"
+
+
+def wiring_of(service: TransactionService) -> ServiceWiring:
+    """Return what connects a service to the other parts of its node."""
+    return service._wiring  # noqa: SLF001 - of this module
 
 
 def _operations_by_target(message: TransactionMessage) -> dict[Name, list[TransactionOperation]]:

@@ -154,7 +154,7 @@ class _DiskRecords:
             raise
 
     def _check_owner(self) -> None:
-        """Refuse another node's log. An unmarked one is adopted by a write, so a start under a wrong name is harmless."""
+        """Refuse another node's log. Only a write adopts an unmarked one, so a wrong name at a start is harmless."""
         if self._owner is not None:
             is_empty = all(isinstance(record, Opened) for record in self._content.records())
             self._log.check_owner(self._owner, is_empty=is_empty, may_adopt=False)

@@ -1,8 +1,9 @@
-"""Three small files beside a vote log. Their names start with a dot, so that the check of the folder ignores them.
+"""Small files beside a vote log. Their names start with a dot, so that the check of the folder ignores them.
 
 ``.moving.json`` exists during a move of states, and has the ID of the vote log of each node that takes part.
 ``.pinned.json`` lists the actor types for which the program has chosen this node itself, with ``node=``.
 ``.hosts.json`` lists the nodes that may store states; see :mod:`.hosts`.
+``.starts.json`` lists the starts of the node; see :mod:`.starts`.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 MOVING: Final = ".moving.json"
 PINNED: Final = ".pinned.json"
 HOSTS: Final = ".hosts.json"
+STARTS: Final = ".starts.json"
 _FORMAT: Final = 1
 
 

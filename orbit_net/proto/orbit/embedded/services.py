@@ -18,7 +18,7 @@ __all__ = ["ClaimServiceBase", "ClaimServiceStub"]
 
 
 class ClaimServiceStub(Stub):
-    """Served by each embedded node that has a folder or a shared log. Only its peers may call it."""
+    """Served by each node that has a static list of nodes, and a folder or a shared log. It stores only its peers' claims."""
 
     def check_claim(self, request: Claim, **options: Unpack[CallOptions]) -> UnaryCall[ClaimResponse]:
         """Compares a claim with the callee's record, and stores a binding claim to which it has no objection."""
@@ -34,7 +34,7 @@ class ClaimServiceStub(Stub):
 
 
 class ClaimServiceBase(Service):
-    """Served by each embedded node that has a folder or a shared log. Only its peers may call it."""
+    """Served by each node that has a static list of nodes, and a folder or a shared log. It stores only its peers' claims."""
 
     async def check_claim(self, request: Claim) -> ClaimResponse:
         """Compares a claim with the callee's record, and stores a binding claim to which it has no objection."""
