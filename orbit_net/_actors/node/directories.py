@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.node.configuration.config import NodeConfig
     from orbit_net._actors.node.members import Members
+    from orbit_net._transports.common.directory.placement import Placement
     from orbit_net.directory import ActorClaim, EtcdNodeResolver, NodeChange
     from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 
@@ -40,8 +41,8 @@ class PeerDirectory(StaticNodeResolver):
     types.
     """
 
-    def __init__(self, peers: Iterable[NodeInfo], local: NodeId) -> None:
-        super().__init__(peers, local=local)
+    def __init__(self, peers: Iterable[NodeInfo], local: NodeId, placement: Placement | None = None) -> None:
+        super().__init__(peers, local=local, placement=placement)
         self._id = local
         self._types: tuple[str, ...] = ()
 

@@ -118,9 +118,7 @@ def _new_directory(
                 "placement= cannot use node.tags with the static directory, in which a node does not know the tags of "
                 "its peers: set directory.kind to 'raft' or 'etcd'"
             )
-        directory = PeerDirectory(peers, config.node_id)
-        directory._placement = placement  # noqa: SLF001 - not public
-        return directory
+        return PeerDirectory(peers, config.node_id, placement)
     return JoinedDirectory(partial(_new_resolver, config, reach, members, placement), config.listen)
 
 

@@ -87,7 +87,7 @@ class Shutdown:
             with anyio.CancelScope() as self._scope:
                 if self._is_aborted:  # a second signal may arrive before this task starts
                     return
-                service = self._parts.actors._service  # noqa: SLF001 - not public
+                service = self._parts.actor_parts.service
                 service.last_peers = self._members()
                 noticed = anyio.current_time() + limits.notice
                 for warning in await drain_warnings(self._parts):

@@ -118,6 +118,7 @@ class TransactionNode(Openable):
     ) -> None:
         if shared_log is not None and any(each is not None for each in (directory, log, votes)):
             raise ConfigurationError("a node with shared_log stores nothing itself: omit directory, log and votes")
+        self._resolver = resolver
         folder = None if directory is None else Path(directory).absolute()
         self._folder = folder if log is None or votes is None else None
         if folder is not None:
@@ -157,7 +158,7 @@ class TransactionNode(Openable):
         if shared_log is not None:
             host.is_on_replica = True
             messenger.deliver_in_process(wiring.broadcast_in_process)
-        self._placement = PlacementCheck(node_id, resolver, Inventory(self.participants))
+        self._placement = PlacementCheck(node_id, self._resolver, Inventory(self.participants))
         self._agreement: Agreement | None = None
         lost = lost_ids(replaces)
         if isinstance(resolver, StaticNodeResolver) and (shared_log or local_directory(votes)):

@@ -19,6 +19,7 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.public import set_module
+from orbit_net._transports.transactions.coordinating.open_transaction import RetryState, retry_state_of
 from orbit_net.errors import ConfigurationError, TransactionAborted
 
 if TYPE_CHECKING:
@@ -100,8 +101,7 @@ class Attempts:
 
     async def _wait_out_outage(self, last: TransactionAttempt) -> None:
         """If an outage has aborted the last attempt, wait for its end. Another attempt could not commit any sooner."""
-        transaction = last._transaction  # noqa: SLF001 - of this module
-        obstacle = None if transaction is None else transaction._skipped_for  # noqa: SLF001 - same package
+        obstacle = last._retry.skipped_for  # noqa: SLF001 - of this module
         if obstacle is not None and obstacle.wait and self._has_fixed_operations and self.number > _QUICK_ATTEMPTS:
             with anyio.CancelScope(deadline=min(self._send_at, anyio.current_time() + _MAX_OUTAGE_WAIT)):
                 await obstacle.wait()
@@ -137,7 +137,7 @@ class TransactionAttempt:
         self._block = block
         self._owner: Attempts | None = owner
         self._number = owner.number + 1
-        self._transaction: OpenTransaction | None = None
+        self._retry = RetryState()
         self._unseen_abort: weakref.finalize[[str], Attempts] | None = None
 
     @property
@@ -153,10 +153,11 @@ class TransactionAttempt:
 
     async def __aenter__(self) -> OpenTransaction:
         self.again = False
-        self._transaction = await self._block.__aenter__()
+        transaction = await self._block.__aenter__()
         assert self._owner is not None
-        self._transaction._skippable_until = self._owner._skippable_until()  # noqa: SLF001 - same package
-        return self._transaction
+        self._retry = retry_state_of(transaction)
+        self._retry.skippable_until = self._owner._skippable_until()  # noqa: SLF001 - of this module
+        return transaction
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -172,19 +173,17 @@ class TransactionAttempt:
     def _retry_after(self, error: BaseException | None) -> bool:
         """Have the loop continue after a retryable error, and return True, unless its time is over."""
         assert self._owner is not None
-        assert self._transaction is not None
-        if self._owner.over and self._transaction._skipped_for is None:  # noqa: SLF001 - same package
+        if self._owner.over and self._retry.skipped_for is None:
             return False
         self._again = True
         self._unseen_abort = weakref.finalize(self._owner, _log_unseen_abort, str(error))
-        self._transaction._on_state_read = self._unseen_abort.detach  # noqa: SLF001 - same package
+        self._retry.on_state_read = self._unseen_abort.detach
         self._owner = None  # without a reference cycle, a loop that is left is discarded immediately
         return True
 
     def _is_retryable(self, error: BaseException | None) -> bool:
         """Whether an error of the block comes from the transaction itself, and another attempt may succeed."""
-        assert self._transaction is not None
-        failed_read, self._transaction._failed_read = self._transaction._failed_read, None  # noqa: SLF001 - same package
+        failed_read, self._retry.failed_read = self._retry.failed_read, None
         if isinstance(error, TransactionAborted):
             return error.retryable
         return failed_read is not None and error is failed_read and failed_read.retryable

@@ -25,7 +25,7 @@ from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
-from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
+from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction, retry_state_of
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
 from orbit_net._transports.transactions.core.effects import Outgoing
@@ -329,7 +329,7 @@ class CoordinatorEngine(Openable):
         opened = OpenTransaction(self, identity)
         try:
             yield opened
-            if (until := opened._skippable_until) is not None:  # noqa: SLF001 - same package
+            if (until := retry_state_of(opened).skippable_until) is not None:
                 await self._abort_in_outage(opened, until)
             waiter = await self._commit(identity)
         except BaseException:
@@ -345,7 +345,7 @@ class CoordinatorEngine(Openable):
         obstacle = await self._dispatcher.find_outage(opened.id, list(transaction.participants.values()))
         if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
             self._abort_if_undecided(opened.id, obstacle.reason)
-            opened._skipped_for = obstacle  # noqa: SLF001 - same package
+            retry_state_of(opened).skipped_for = obstacle
             raise TransactionAborted(obstacle.reason, retryable=True)
 
     def attempts(self, within: Timeout, vote_timeout: Timeout, *, has_fixed_operations: bool = False) -> Attempts:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import uuid4
 
@@ -42,6 +43,23 @@ def operations_of(given: Iterable[OperationLike]) -> list[TransactionOperation]:
     return operations
 
 
+@dataclass(slots=True)
+class RetryState:
+    """What ``attempts()`` and the engine share about one open transaction.
+
+    Args:
+        failed_read: The error of a read. ``attempts()`` must not retry other errors of the block.
+        on_state_read: Called when the program looks at the outcome.
+        skippable_until: Until when an outage may abort the transaction before any Prepare, because it is repeated.
+        skipped_for: The outage that has done so.
+    """
+
+    failed_read: OrbitError | None = None
+    on_state_read: Callable[[], object] | None = None
+    skippable_until: float | None = None
+    skipped_for: Obstacle | None = None
+
+
 @set_module("orbit_net.transactions")
 class OpenTransaction:
     """A transaction in progress, which collects operations until its ``async with`` block ends.
@@ -55,17 +73,13 @@ class OpenTransaction:
         self._state: TransactionState | None = None
         self.states: Mapping[AddressableReference, str] = {}
         self._engine = engine
-        self._failed_read: OrbitError | None = None
-        self._on_state_read: Callable[[], object] | None = None
-        self._skippable_until: float | None = None
-        """Set by ``attempts()``, which then repeats the transaction if an outage aborts it before any Prepare."""
-        self._skipped_for: Obstacle | None = None
+        self._retry = RetryState()
 
     @property
     def state(self) -> TransactionState | None:
         """The outcome once the transaction has committed, and otherwise None."""
-        if self._on_state_read is not None:
-            self._on_state_read()
+        if self._retry.on_state_read is not None:
+            self._retry.on_state_read()
         return self._state
 
     @state.setter
@@ -100,8 +114,13 @@ class OpenTransaction:
         try:
             return await self._engine.read(self.id, actor)
         except OrbitError as error:
-            self._failed_read = error  # for attempts(), which must not retry other errors of the block
+            self._retry.failed_read = error
             raise
 
     def __repr__(self) -> str:
         return f"<OpenTransaction {self.id}>"
+
+
+def retry_state_of(transaction: OpenTransaction) -> RetryState:
+    """Return what ``attempts()`` knows of a transaction."""
+    return transaction._retry  # noqa: SLF001 - of this module

@@ -11,18 +11,19 @@ if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._rpc.server.own_connections import OwnConnections
-    from orbit_net.client import Channel, ConnectionPool
+    from orbit_net.client import Channel
 
 
 class OwnNode:
-    """The servers of a node's transaction service, and the channels to them. Those have the options of ``pool``.
+    """The servers of a node's transaction service, and the channels to them. Those have the options of the pool.
 
     They bypass the pool itself, whose circuit breaker may have opened when the port closed.
     """
 
-    def __init__(self, pool: ConnectionPool, tasks: TaskOwner) -> None:
-        self._pool = pool
+    def __init__(self, factory: ChannelFactory, tasks: TaskOwner) -> None:
+        self._factory = factory
         self._tasks = tasks
         self._servers: list[OwnConnections] = []
         self._channels: CallChannels | None = None
@@ -49,7 +50,7 @@ class OwnNode:
     def channel(self, address: str) -> Channel:
         """Return the channel to the draining server."""
         if self._channels is None:
-            factory = self._pool._channels.with_connector(self._connect)  # noqa: SLF001 - not public
+            factory = self._factory.with_connector(self._connect)
             self._channels = CallChannels(factory, self._tasks)
         return self._channels.get(address)
 
