@@ -194,7 +194,8 @@ class PlacementCheck:
 
     def check_state(self, actor: AddressableReference) -> None:
         """Raise :class:`TransactionRefused` for an actor that is neither stored nor placed here."""
-        if self._cached_owner is None or self._inventory.has_state(actor) or self._is_pinned(actor):
+        is_stored = self._inventory.has_state(actor) or self._inventory.has_voted(actor)
+        if is_stored or self._cached_owner is None or self._is_pinned(actor):
             return
         owner = self._owner(actor)
         is_unfilled = self._is_static and not self._is_among(Lookup(self._resolver).nodes())

@@ -89,6 +89,10 @@ class Inventory:
         """Return whether an actor has a committed state."""
         return actor in self._core.states
 
+    def has_voted(self, actor: AddressableReference) -> bool:
+        """Return whether an actor has a vote in doubt here, which shows that it was placed here."""
+        return self._core.is_locked(actor)
+
     def possibly_manual(self, actors: Collection[AddressableReference]) -> list[AddressableReference]:
         """Return those of ``actors`` that, as far as the history shows, only manual transactions may have written."""
         if not actors:

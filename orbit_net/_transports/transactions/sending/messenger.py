@@ -115,7 +115,7 @@ class Messenger(Openable):
         self.pool = pool
         self._retries = retry_table(self.pool.config)
         self.tasks = TaskOwner("a sender")
-        self.own_node = OwnNode(self.channel_factory, self.tasks)
+        self.own_node = OwnNode(lambda: self.channel_factory, self.tasks)
         self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self.tasks, self._fall_back, self._is_draining)
         self.by_hand: dict[TransactionId, int] = {}
         """The messages in flight of each manually coordinated transaction, which participants may try to verify."""

@@ -8,6 +8,8 @@ from orbit_net._transports.common.directory.call_channels import CallChannels
 from orbit_net.errors import ConnectError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from anyio.abc import ByteStream
 
     from orbit_net._base.aio.tasks import TaskOwner
@@ -22,7 +24,7 @@ class OwnNode:
     They bypass the pool itself, whose circuit breaker may have opened when the port closed.
     """
 
-    def __init__(self, factory: ChannelFactory, tasks: TaskOwner) -> None:
+    def __init__(self, factory: Callable[[], ChannelFactory], tasks: TaskOwner) -> None:
         self._factory = factory
         self._tasks = tasks
         self._servers: list[OwnConnections] = []
@@ -50,7 +52,7 @@ class OwnNode:
     def channel(self, address: str) -> Channel:
         """Return the channel to the draining server."""
         if self._channels is None:
-            factory = self._factory.with_connector(self._connect)
+            factory = self._factory().with_connector(self._connect)
             self._channels = CallChannels(factory, self._tasks)
         return self._channels.get(address)
 
