@@ -102,11 +102,11 @@ def test_key_value_client_needs_its_store_if_the_state_machine_is_another_kind()
         ("", set()),
         ("invoke=print", {"streams"}),
         ("state_machine=type('Machine', (), {'apply': lambda self, index, command: 0})()", {"raft"}),
-        ("participants={}", {"transactions"}),
+        ("participants={}", {"transactions.node", "transactions.storage"}),
     ],
 )
 def test_node_loads_only_the_parts_that_it_uses(arguments, used):
     modules = loaded_by(f"from orbit_net.node import EmbeddedNode; EmbeddedNode('a', {PEERS}, data='x', {arguments})")
-    parts = {"streams", "raft", "transactions", "common.postgres"}
+    parts = {"streams", "raft", "transactions.node", "transactions.storage", "common.postgres"}
     assert {part for part in parts if f"orbit_net._transports.{part}" in modules} == used
     assert "orbit_net._actors" not in modules

@@ -96,7 +96,8 @@ async def test_format_1_of_the_hosts_table_is_read_and_written(tmp_path, databas
         async with host("bank", peers, tmp_path, HOSTS, replaces="beef"):
             [[after]] = database.sql("SELECT record FROM orbit_hosts")
     entry = json.loads(after)["value"]["default:bank"]
-    assert after == before.replace("48879", str(entry["log_id"])).replace("/var/lib/bank", str(tmp_path / "bank"))
+    folder = f'{json.dumps(str(tmp_path / "bank" / "transactions"))}, "start": {entry["start"]}'
+    assert after == before.replace("48879", str(entry["log_id"])).replace('"/var/lib/bank"', folder)
 
 
 @pytest.mark.usefixtures("impatient")

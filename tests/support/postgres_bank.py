@@ -135,7 +135,7 @@ async def nodes(connect, apply=change, *, shops=0, directory=None, config=FAST, 
     resolver = StaticNodeResolver(
         [NodeInfo(name, "127.0.0.1", port, NodeCapabilities(types.get(name, ()))) for name, port in ports.items()]
     )
-    bank = TransactionNode(BANK, resolver, directory=directory, config=config)
+    bank = TransactionNode(BANK, resolver, config=config, **memory_logs(directory=directory))
     bank.register("Account", PostgresParticipant(connect, apply, **options))
     bank.register("Counter", Counter())
     running = [bank, *(TransactionNode(name, resolver, config=config, **memory_logs()) for name in names[1:])]

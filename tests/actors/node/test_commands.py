@@ -69,7 +69,7 @@ class Parrot:
 @pytest.fixture(scope="module")
 def operated():
     """A node in another thread, with two transactions in doubt; gives its address and their ids."""
-    node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"}))
+    node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}))
     node.register_participant("Purse", Purse())
     node.register(Counter)
     node.register(Parrot)
@@ -314,7 +314,7 @@ def notices(socket_folder, monkeypatch):
     ids=["services", "node", "node on trio"],
 )
 def test_serve_notifies_systemd_and_exits_cleanly_on_sigterm(arguments, tmp_path, notices):
-    (tmp_path / "a.toml").write_text("[node]\nname = 'a'\nlisten = '127.0.0.1:0'\n", "utf-8")
+    (tmp_path / "a.toml").write_text("[node]\nname = 'a'\nlisten = '127.0.0.1:0'\ndata = ':memory:'\n", "utf-8")
     path = f"{ROOT}{os.pathsep}{ROOT / 'tests'}"
     environment = {**os.environ, "PYTHONPATH": path, "WATCHDOG_USEC": "400000"}
     command = [sys.executable, "-m", "orbit_net.cli", "serve", *arguments]

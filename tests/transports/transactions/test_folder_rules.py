@@ -3,7 +3,7 @@
 import re
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from itertools import count
+from itertools import count, product
 
 import anyio
 import pytest
@@ -260,6 +260,23 @@ async def test_state_of_another_hosts_actor_is_refused(tmp_path, start):
             assert own.state(account) == 90
             with pytest.raises(TransactionRefused, match=r"coordinator\.snapshot"):
                 other.state(account)
+
+
+@pytest.mark.slow
+async def test_orbit_node_refuses_the_state_of_another_nodes_actor():
+    peers = peers_named("a", "b")
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for name in peers:
+            node = OrbitNode(NodeConfig.load(environment={}, node={"name": name, "data": ":memory:"}, peers=peers))
+            node.register_participant("Account", Amount())
+            nodes.append((await stack.enter_async_context(node)).transactions)
+        await pay(nodes[0], *ACCOUNTS)
+        states = []
+        for node, account in product(nodes, ACCOUNTS):
+            with suppress(TransactionRefused):
+                states.append(node.state(account))
+    assert states == [90] * len(ACCOUNTS)
 
 
 # --- older copies ---

@@ -5,6 +5,7 @@ import os
 import pickle
 import re
 import tomllib
+from pathlib import Path
 
 import pytest
 
@@ -90,7 +91,8 @@ def test_config_file_sections_are_parsed_into_their_settings_objects(file):
 def test_relative_paths_in_a_config_file_resolve_against_its_folder(file, tmp_path):
     path = file("[node]\nname = 'a'\ndata = 'state'\n")
     assert NodeConfig.load(path, environment={}).folder == str(tmp_path / "state")
-    assert NodeConfig.load(environment={"ORBIT_NET_NODE_DATA": "state"}, node={"name": "a"}).folder == "state"
+    from_variable = NodeConfig.load(environment={"ORBIT_NET_NODE_DATA": "state"}, node={"name": "a"})
+    assert from_variable.folder == str(Path("state").absolute())
     assert NodeConfig.load(file("[node]\nname = 'a'\ndata = ':memory:'\n"), environment={}).folder is None
     absolute = os.path.abspath("/var/lib/a")
     assert NodeConfig.load(file(f"[node]\nname = 'a'\ndata = '{absolute}'\n"), environment={}).folder == absolute
@@ -437,5 +439,5 @@ def test_quoted_path_that_already_has_data_stays_in_use(tmp_path, monkeypatch, c
 @pytest.mark.parametrize("path", ["/data ", "/data\N{NO-BREAK SPACE}", " /data"])
 def test_spaces_around_a_variable_are_kept_with_a_warning(path, caplog):
     config = NodeConfig.load(environment={"ORBIT_NET_NODE_NAME": "a\r", "ORBIT_NET_NODE_DATA": path})
-    assert config.node.data == path
+    assert config.node.data == str(Path(path).absolute())
     assert caplog.messages == ["the spaces around the value of $ORBIT_NET_NODE_DATA are kept as part of it"]

@@ -26,6 +26,7 @@ from support.postgres_bank import (
 )
 from support.postgres_server import PASSWORD, pgbouncer
 from support.programs import output_of
+from support.tx_logs import memory_logs
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("needs PostgreSQL")]
 
@@ -212,7 +213,8 @@ def test_invalid_argument_is_rejected(name, value):
 
 
 def test_actor_type_cannot_be_registered_twice():
-    node, participant = TransactionNode(BANK, StaticNodeResolver([])), PostgresParticipant(WithSlots, change)
+    node = TransactionNode(BANK, StaticNodeResolver([]), **memory_logs())
+    participant = PostgresParticipant(WithSlots, change)
     node.register("Counter", Counter())
     node.register("Account", participant)
     for actor_type, logic in (("Counter", participant), ("Account", participant), ("Account", Counter())):
