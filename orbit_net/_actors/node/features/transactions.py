@@ -13,9 +13,10 @@ from orbit_net._actors.homes.directory import HomeDirectory
 from orbit_net._actors.node.features import Feature
 from orbit_net._actors.node.features.homes_service import HomesService
 from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._transports.transactions.serving.service import wiring_of
 from orbit_net.errors import InvocationFailed, StorageError, TransactionRefused
 from orbit_net.proto.orbit.node import ListTransactionsResponse, OpenTransactionReport, ResolveTransactionResponse
-from orbit_net.transactions import DiskLog, DiskVoteLog, TransactionNode
+from orbit_net.transactions import DiskLog, DiskVoteLog, MemoryLog, MemoryVoteLog, TransactionNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, NodeId
     from orbit_net.proto.orbit.node import GetReportResponse, ListTransactionsRequest, ResolveTransactionRequest
-    from orbit_net.transactions import TransactionId
+    from orbit_net.transactions import DecisionLog, TransactionId, VoteLog
 
 
 _MAX_TRANSACTIONS: Final = 1_000
@@ -38,8 +39,11 @@ class TransactionFeature(Feature):
 
     def __init__(self, parts: NodeParts, operators: OperatorService) -> None:
         config, members, security = parts.config, parts.members, parts.config.security
-        decisions = votes = None
-        if config.folder is not None:
+        decisions: DecisionLog | None = None
+        votes: VoteLog | None = None
+        if config.node.in_memory:
+            decisions, votes = MemoryLog(), MemoryVoteLog()
+        elif config.folder is not None:
             folder = Path(config.folder, "transactions")
             decisions, votes = DiskLog(folder / "decisions"), DiskVoteLog(folder / "votes")
         tls: Any = parts.actor_parts.channels.loaded
@@ -64,7 +68,7 @@ class TransactionFeature(Feature):
             tls=tls,
             security=security,
         )
-        self.node.service._hosts = self._hosts  # noqa: SLF001 - not public
+        wiring_of(self.node.service).hosts = self._hosts
         self.homes.guard(self.node)
         if security is not None:
             self.node.service.gate.restrict(members.is_member)
@@ -129,7 +133,7 @@ class TransactionFeature(Feature):
 
     def _actors_of(self, identity: TransactionId) -> list[AddressableReference]:
         actors = [one.reference for one in self.node.participants.knowing(identity)]
-        databases = self.node._branch_recovery.databases  # noqa: SLF001 - not public
+        databases = wiring_of(self.node.service).recovery.databases
         return actors if databases is None else actors + databases.actors_of(identity)
 
     def _coordinated(self, now: float) -> list[OpenTransactionReport]:

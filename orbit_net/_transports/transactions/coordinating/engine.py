@@ -25,7 +25,7 @@ from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
-from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
+from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction, retry_state_of
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
 from orbit_net._transports.transactions.core.effects import Outgoing
@@ -48,9 +48,9 @@ from orbit_net._transports.transactions.report import Report, ReportedParticipan
 from orbit_net._transports.transactions.sending.grpc_transport import manual_state
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
 from orbit_net._transports.transactions.sending.route import Route
-from orbit_net._transports.transactions.storage.disk import DiskVoteLog
+from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
 from orbit_net._transports.transactions.storage.journal import check_log
-from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog
+from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog, without_log
 from orbit_net._transports.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
 from orbit_net.errors import (
     ConfigurationError,
@@ -107,6 +107,8 @@ class CoordinatorEngine(Openable):
         instance("config", config, TransactionConfig)
         if log is not None:
             check_log(log, "a DecisionLog, such as DiskLog(folder)", (DiskVoteLog, MemoryVoteLog))
+        if isinstance(log, DiskLog):
+            log.belong_to(node_id)
         self.config = config or TransactionConfig()
         self._core = self._core_class(node_id, self.config)
         self._sender = sender
@@ -120,6 +122,7 @@ class CoordinatorEngine(Openable):
         )
         self._dispatcher = Dispatcher(Route(sender), self.driver, self.config)
         self._core.dispatcher = self._dispatcher
+        self._has_log = log is not None
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
         self._run_id: int | None = None
@@ -252,6 +255,8 @@ class CoordinatorEngine(Openable):
         votes = None if timeout is None else duration("timeout", timeout)
         await self.before_begin()
         self._check()
+        if not self._has_log:
+            raise without_log(f"{self.node_id} cannot coordinate transactions", "log=MemoryLog()")
         identity = self.new_id(previous_attempts)
         self._core.begin(identity, current_backend().clock(), votes)
         self.driver.nudge()
@@ -327,7 +332,7 @@ class CoordinatorEngine(Openable):
         opened = OpenTransaction(self, identity)
         try:
             yield opened
-            if (until := opened._skippable_until) is not None:  # noqa: SLF001 - same package
+            if (until := retry_state_of(opened).skippable_until) is not None:
                 await self._abort_in_outage(opened, until)
             waiter = await self._commit(identity)
         except BaseException:
@@ -343,7 +348,7 @@ class CoordinatorEngine(Openable):
         obstacle = await self._dispatcher.route.find_outage(opened.id, list(transaction.participants.values()))
         if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
             self._abort_if_undecided(opened.id, obstacle.reason)
-            opened._skipped_for = obstacle  # noqa: SLF001 - same package
+            retry_state_of(opened).skipped_for = obstacle
             raise TransactionAborted(obstacle.reason, retryable=True)
 
     def attempts(self, within: Timeout, vote_timeout: Timeout, *, has_fixed_operations: bool = False) -> Attempts:

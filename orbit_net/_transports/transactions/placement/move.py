@@ -14,7 +14,7 @@ So every state is always in some folder, and a log that opens has either all of 
 No plan is stored: a second run plans again from the folders, where equal copies in marked logs count as one. The marks
 name all logs, so that a repetition cannot omit one that has the only copy of a state.
 
-A finished move replaces each folder's list of hosts, to which a running node adds those of its resolver. A later move
+A finished move replaces each folder's list of hosts, to which a running node adds the claims of its peers. A later move
 is refused without the folder of a listed host of a type that the given folders store or host. If only the new resolver
 has the host's type, it is refused if that host had states after the last move, and otherwise logs a warning.
 
@@ -38,7 +38,6 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance
 from orbit_net._transports.common.directory.lookup import Lookup, check_resolver
-from orbit_net._transports.common.folder_owner import check_owner, stored_owner
 from orbit_net._transports.common.wal.folders import TRANSACTIONS, check_folder
 from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.placement.hosts_resolver import arguments_for_hosts
@@ -46,6 +45,7 @@ from orbit_net._transports.transactions.placement.owners import LOOKUPS_PER_TURN
 from orbit_net._transports.transactions.storage.disk import DiskLog
 from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
 from orbit_net._transports.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
+from orbit_net._transports.transactions.storage.starts import add_start, read_starts
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId
 
@@ -144,9 +144,17 @@ class _Folder:
         decisions = DiskLog(path / "decisions")
         logs.callback(self.votes.close)
         logs.callback(decisions.close)
-        stored = self.votes.load()
+        self.votes.belong_to(node)
+        decisions.belong_to(node)
+        try:
+            stored, decided = self.votes.load(), decisions.load()
+        except ConfigurationError as error:
+            raise StorageError(
+                f"cannot move states: {error}. To rename a node and move its states, list its folder under the old "
+                "name, and a new folder under the new name"
+            ) from error
         unfinished = [vote.transaction_id for vote in stored.votes]
-        unfinished += [record.transaction_id for record in decisions.load().decisions]
+        unfinished += [record.transaction_id for record in decided.decisions]
         if unfinished:
             raise StorageError(
                 f"cannot move states: {node} has unfinished transactions, such as {unfinished[0]}. Run the nodes as "
@@ -154,11 +162,11 @@ class _Folder:
                 "End those of a lost coordinator with participants.resolve(), and those in coordinator.refused_commits "
                 "with coordinator.forget()"
             )
-        check_owner(path, node)
         self.states = stored.states
         self.mark: dict[str, int] = read_mark(self.votes_path / MOVING, dict) or {}
         self.pinned: list[str] = read_mark(self.votes_path / PINNED, list) or []
         self.hosts = read_hosts(self.votes_path)
+        self.starts = read_starts(self.votes_path, self.votes.log_id)
         self.rejected: set[AddressableReference] = set()
         self.leaving: defaultdict[NodeId, set[AddressableReference]] = defaultdict(set)
 
@@ -186,12 +194,6 @@ def _check_path(node: NodeId, path: Path, *, is_new: bool) -> None:
         raise StorageError(
             f"cannot move states: {path} lacks the transaction logs of {node}. Check the path and its volume; if the "
             "node has never had a folder, list it in new="
-        )
-    owner = stored_owner(path)
-    if owner is not None and owner != str(node):
-        raise StorageError(
-            f"cannot move states: {path} belongs to {quoted(owner)}, not to {node}. To rename a node, list its folder "
-            "under the old name, and a new folder under the new name"
         )
 
 
@@ -225,16 +227,21 @@ def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> 
 
 
 def _check_none_replaced(folders: Mapping[NodeId, _Folder], new: Collection[NodeId]) -> None:
-    """Raise :class:`ConfigurationError` if the last move has left a node's states in another folder. Blocks."""
+    """Raise :class:`ConfigurationError` if a node's states are in another folder, or a newer copy. Blocks."""
     for node, folder in folders.items():
         for host in {other.hosts.get(str(node), Host()) for other in folders.values()}:
+            if host.log_id == folder.votes.log_id and host.start not in (0, *folder.starts):
+                raise ConfigurationError(
+                    f"cannot move states: {folder.path} is an older copy of the folder of {node}. Pass the current "
+                    f"one. If that is lost, first run all nodes, and this one with replaces='{host.start:x}'"
+                )
             if host.log_id in (0, folder.votes.log_id):
                 continue
             # A node that keeps its logs in memory has another temporary folder in each move.
             is_gone = Path(host.folder) == folder.path or not os.path.exists(Path(host.folder, "votes"))
             if not (node in new and is_gone):
                 raise ConfigurationError(
-                    f"cannot move states: the last move has left the states of {node} in {host.folder}, and "
+                    f"cannot move states: the other nodes know of states of {node} in {host.folder}, and "
                     f"{folder.path} has another vote log. Pass that folder, or put it in this one's place. If it is "
                     "lost or obsolete, remove it and list the node in new="
                 )
@@ -318,11 +325,14 @@ def _hosts_after(folders: Mapping[NodeId, _Folder], listed: Listing) -> dict[str
         if set(folder.states).difference(folder.rejected, *folder.leaving.values()):
             holders.add(folder.node)
     for node in holders:
-        hosts[str(node)] = Host(listed.get(node, frozenset()), folders[node].votes.log_id, str(folders[node].path))
+        folder = folders[node]
+        hosts[str(node)] = Host(listed.get(node, frozenset()), folder.votes.log_id, str(folder.path), folder.starts[-1])
     return hosts
 
 
 async def _carry_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> None:
+    for folder in folders.values():  # a copy from before the move is then an older one
+        folder.starts = await run_to_completion(add_start, folder.votes_path, folder.votes.log_id)
     hosts = _hosts_after(folders, listed)
     receivers = {node for folder in folders.values() for node in folder.leaving}
     # Receivers first: with the new list, they would serve initial states and could not notice it.

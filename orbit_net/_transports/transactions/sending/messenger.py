@@ -56,6 +56,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+    from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._transports.common.directory.resolver import NodeResolver
     from orbit_net._transports.transactions.core.messages import Read, TransactionMessage
     from orbit_net._transports.transactions.sending.batch_client import NodeMessage, PostedBroadcast
@@ -114,7 +115,7 @@ class Messenger(Openable):
         self.pool = pool
         self._retries = retry_table(self.pool.config)
         self.tasks = TaskOwner("a sender")
-        self.own_node = OwnNode(self.pool, self.tasks)
+        self.own_node = OwnNode(lambda: self.channel_factory, self.tasks)
         self._exchanges = ExchangePool(node_id, self._lookup, self.pool, self.tasks, self._fall_back, self._is_draining)
         self.by_hand: dict[TransactionId, int] = {}
         """The messages in flight of each manually coordinated transaction, which participants may try to verify."""
@@ -342,8 +343,13 @@ class Messenger(Openable):
                 self._beside_pool.drop(address)  # the next query connects without a backoff
             raise
 
+    @property
+    def channel_factory(self) -> ChannelFactory:
+        """Creates channels with the settings of the pool, for calls beside it."""
+        return self.pool._channels  # noqa: SLF001 - not public
+
     def _new_channels(self) -> CallChannels:
-        return CallChannels(self.pool._channels, self.tasks)  # noqa: SLF001 - not public
+        return CallChannels(self.channel_factory, self.tasks)
 
     @checkpoint_failures
     async def ask_coordinator(self, node: NodeId, message: TransactionMessage) -> TransactionMessage | None:
