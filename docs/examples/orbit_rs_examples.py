@@ -23,7 +23,7 @@ async def the_node():
     from orbit_net.health import OrbitHealthService
     from orbit_net.model import NodeId
     from orbit_net.server import Server
-    from orbit_net.transactions import TransactionNode
+    from orbit_net.transactions import MemoryLog, MemoryVoteLog, TransactionNode
 
     class BankAccount:
         def initial(self, actor):
@@ -44,7 +44,7 @@ async def the_node():
         return request.arguments
 
     async def serve_node(node_resolver, *, task_status):
-        node = TransactionNode(NodeId("node-1"), node_resolver)
+        node = TransactionNode(NodeId("node-1"), node_resolver, log=MemoryLog(), votes=MemoryVoteLog())
         node.register("BankAccount", BankAccount())
         node.register("Counter", Counter())
         services = [node.service, OrbitHealthService(), OrbitConnectionService(node.node_id, invoke)]
@@ -994,11 +994,11 @@ async def integration_tests(target_actor, message, BankAccount):
     from orbit_net.directory import StaticNodeResolver
     from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
     from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConsensus, start_raft_server
-    from orbit_net.transactions import GrpcTransactionMessageSender, TransactionNode
+    from orbit_net.transactions import GrpcTransactionMessageSender, MemoryLog, MemoryVoteLog, TransactionNode
 
     async def test_full_transaction_flow():
         here, resolver = NodeId("node-1"), StaticNodeResolver([])
-        node = TransactionNode(here, resolver)
+        node = TransactionNode(here, resolver, log=MemoryLog(), votes=MemoryVoteLog())
         node.register("BankAccount", BankAccount())
         consensus = RaftConsensus(here, [here], storage=MemoryStorage())  # a test may forget its log
         async with node, consensus, anyio.create_task_group() as tasks:

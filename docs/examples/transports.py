@@ -74,14 +74,15 @@ async def main() -> None:
     banks: dict[NodeId, TransactionNode] = {}
     rafts: dict[NodeId, RaftConsensus] = {}
     async with AsyncExitStack() as stack:
-        folder = stack.enter_context(TemporaryDirectory())  # in production, Raft's log must outlive the process
+        folder = stack.enter_context(TemporaryDirectory())  # in production, the logs must outlive the process
         # Each node serves all four transports on one port.
         for node in NODES:
             storage = DurableStorage(f"{folder}/{node.key}")
             raft = RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
             rafts[node] = await stack.enter_async_context(raft)
-            bank = banks[node] = await stack.enter_async_context(TransactionNode(node, resolver))
+            bank = banks[node] = TransactionNode(node, resolver, directory=f"{folder}/{node.key}-transactions")
             bank.register("Account", Account())
+            await stack.enter_async_context(bank)
             streams, health = OrbitConnectionService(node, echo), OrbitHealthService()
             server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
             [addresses[node]] = await server.listen("127.0.0.1:0")

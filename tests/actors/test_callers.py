@@ -21,7 +21,7 @@ from orbit_net.model import AddressableReference, Invocation, NodeId, StringKey
 from orbit_net.node import NodeConfig, OrbitNode, current_node
 from orbit_net.server import current_call
 from orbit_net.testing import virtual_time
-from orbit_net.transactions import DurableParticipants, TransactionId, TransactionOperation
+from orbit_net.transactions import DurableParticipants, MemoryVoteLog, TransactionId, TransactionOperation
 from support.cluster import cluster
 from support.echo import Echo, EchoStub, RawCodec
 from support.memory import in_memory
@@ -293,7 +293,7 @@ async def test_operation_that_waited_for_a_lock_does_not_see_the_holder():
         await participants.commit(account, younger)
 
     older, younger = sorted((TransactionId.new(NodeId("a")) for _ in range(2)), key=lambda each: each.rank)
-    async with gateway("a") as (_, call_as), DurableParticipants(NodeId("a")) as participants:
+    async with gateway("a") as (_, call_as), DurableParticipants(NodeId("a"), log=MemoryVoteLog()) as participants:
         participants.register("Account", Account())
         await prepare("admin", younger)
         async with anyio.create_task_group() as tasks:

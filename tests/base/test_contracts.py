@@ -108,7 +108,7 @@ def transactions(**options):
 
 
 def register(behaviour):
-    DurableParticipants(NODE).register("Account", behaviour)
+    DurableParticipants(NODE, log=MemoryVoteLog()).register("Account", behaviour)
 
 
 INTERFACES = {

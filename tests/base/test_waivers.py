@@ -9,7 +9,7 @@ from support.layout import ROOT, WRITTEN
 
 pytestmark = pytest.mark.once
 
-MAX_WAIVERS = 135
+MAX_WAIVERS = 116
 """Lower this when you remove a waiver. Instead of adding one, give the name to a private class."""
 WHOLE_FILES = {
     "_actors/node/running_calls.py",

@@ -34,6 +34,7 @@ from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, Transa
 from support.raftmembers import CONFIG, running, stand
 from support.settle import until
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 from support.txnet import BankAccount
 from tonic_peer import missing, tonic, tonic_server, tonic_with_connections
 
@@ -312,7 +313,7 @@ def info(node, target, *types):
 async def bank(*others):
     """Give the target of a node that has bank accounts, and knows the nodes ``others``."""
     here = info(HERE, "127.0.0.1:1", "BankAccount")
-    node = TransactionNode(HERE, StaticNodeResolver([here, *others]))
+    node = TransactionNode(HERE, StaticNodeResolver([here, *others]), **memory_logs())
     node.register("BankAccount", BankAccount())
     async with node, Server([node.service]) as server:
         [node.target] = await server.listen("127.0.0.1:0")

@@ -45,6 +45,7 @@ from orbit_net.telemetry.registry import Cells
 from orbit_net.testing import memory_pair, virtual_time
 from orbit_net.transactions import ParticipantConfig, TransactionNode
 from support.seeding import seed_randomness
+from support.tx_logs import memory_logs
 
 HOUR = 3_600
 REPLACEMENT_HOURS = 6
@@ -115,7 +116,7 @@ class Node:
         network, store = site.network, raft.KeyValueStore()
         pool = self.pool = ConnectionPool(TRANSPORT, connector=network.connect)
         votes = ParticipantConfig(remembered=HISTORY)
-        self.bank = TransactionNode(self.id, site.resolver, pool=pool, participant_config=votes)
+        self.bank = TransactionNode(self.id, site.resolver, pool=pool, participant_config=votes, **memory_logs())
         self.bank.register(self.kind, Session())
         self.raft = raft.RaftConsensus(
             self.id, founders, RAFT, state_machine=store, storage=raft.MemoryStorage(), random=Random(self.address)

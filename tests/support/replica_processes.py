@@ -18,6 +18,7 @@ from orbit_net.errors import OrbitError, TransactionAborted
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, StringKey
 from orbit_net.server import Server
 from orbit_net.transactions import TransactionConfig, TransactionNode
+from support.tx_logs import memory_logs
 
 CALLERS = 8
 """Tasks of each replica under load."""
@@ -160,7 +161,7 @@ async def serve(name, ports, shared_log=None, database=None, load=None, fault=No
     options = {"directory": name} if shared_log is None else {"shared_log": shared_log}
     if load is not None:
         options["config"] = TransactionConfig(timeout=3)
-    node = TransactionNode(NodeId(name), resolver_of(ports), **options)
+    node = TransactionNode(NodeId(name), resolver_of(ports), **memory_logs(**options))
     if database is not None:
         from orbit_net.transactions import PostgresParticipant
 

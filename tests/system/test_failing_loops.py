@@ -26,6 +26,7 @@ from orbit_net.model import InfoRequest, Invocation
 from orbit_net.proto.orbit.shared import HealthCheckRequest
 from orbit_net.status import Status
 from support.echo import Echo, EchoStub, RawCodec, running
+from support.tx_logs import memory_logs
 
 pytestmark = pytest.mark.anyio
 
@@ -285,7 +286,7 @@ async def sender(way):
 
 @asynccontextmanager
 async def transaction_node(way):
-    async with transactions.TransactionNode(A, directory("no backend")) as node:
+    async with transactions.TransactionNode(A, directory("no backend"), **memory_logs()) as node:
         with suppress(OrbitError):
             async with node.coordinator.transaction() as ended:
                 pass

@@ -20,7 +20,7 @@ from orbit_net.client import BreakerPolicy, ConnectionPool, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from orbit_net.server import Server, ServerSettings
-from orbit_net.transactions import ParticipantConfig, TransactionConfig, TransactionNode
+from orbit_net.transactions import MemoryLog, MemoryVoteLog, ParticipantConfig, TransactionConfig, TransactionNode
 
 NODE_PORT, BANK_PORT = 7100, 7101
 IMPATIENT = TransactionConfig(timeout=5.0, resend_initial=0.1, resend_max=1.0)
@@ -44,8 +44,8 @@ async def run(name: str, directory: str, accounts: int, hosts: dict[str, str]) -
     node = TransactionNode(
         NodeId(name),
         StaticNodeResolver(infos(hosts)),
-        log=CrashingLog(f"{directory}/decisions", fuse) if durable else None,
-        votes=CrashingVoteLog(f"{directory}/votes", fuse) if durable else None,
+        log=CrashingLog(f"{directory}/decisions", fuse) if durable else MemoryLog(),
+        votes=CrashingVoteLog(f"{directory}/votes", fuse) if durable else MemoryVoteLog(),
         config=IMPATIENT,
         participant_config=ParticipantConfig(ask_max=2.0),
         pool=pool,

@@ -243,7 +243,7 @@ async def test_recovered_transaction_emits_recovery_events_with_its_trace_contex
 async def test_manually_resolved_transaction_emits_its_commit_or_abort_event(commit):
     identity, actor = TransactionId.new(NodeId("gone")), account("a")
     with Witness(TransactionPhase) as witness:
-        async with DurableParticipants(NodeId("n")) as participants:
+        async with DurableParticipants(NodeId("n"), log=MemoryVoteLog()) as participants:
             participants.register(actor.addressable_type, BankAccount())
             await participants.prepare(actor, identity, [TransactionOperation("1", actor, "credit", {"amount": 1})])
             await participants.resolve(identity, commit=commit)
@@ -272,7 +272,7 @@ def steps(witness, of):
 
 def participants(log=None):
     """Return those of a node that asks nobody."""
-    made = DurableParticipants(NodeId("b"), log=log)
+    made = DurableParticipants(NodeId("b"), log=log or MemoryVoteLog())
     made.register(ACTOR.addressable_type, BankAccount())
     return made
 

@@ -32,6 +32,7 @@ from support.etcd_server import free_ports
 from support.proxies import Caddy, HAProxy, Nginx, needs_namespace, running_proxy
 from support.settle import until
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.release, needs_namespace]
 
@@ -70,7 +71,7 @@ class Bank:
         hosts = NodeCapabilities(("Account",))
         nodes = [NodeInfo(A, "127.0.0.1", self._unused), NodeInfo(B, "localhost", self.front, hosts)]
         options = {"directory": self._folder / name, "security": security}
-        node = TransactionNode(node_id, StaticNodeResolver(nodes), **options)
+        node = TransactionNode(node_id, StaticNodeResolver(nodes), **memory_logs(**options))
         if node_id == B:
             node.register("Account", Account())
         return node

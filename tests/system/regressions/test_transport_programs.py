@@ -14,6 +14,7 @@ from orbit_net.server import Server
 from orbit_net.testing import virtual_time
 from orbit_net.transactions import ParticipantConfig, TransactionNode
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 
 pytestmark = pytest.mark.anyio
 
@@ -113,7 +114,7 @@ class Account:
 
 
 def node_of(name, resolver, actor_type="Account", **options):
-    node = TransactionNode(orbit.NodeId(name), resolver, **options)
+    node = TransactionNode(orbit.NodeId(name), resolver, **memory_logs(**options))
     node.register(actor_type, Account())
     return node
 
@@ -181,7 +182,11 @@ async def test_account_gets_no_second_state_by_the_text_of_its_integer_key():
                 account = orbit.AddressableReference("Account", key)
                 with suppress(TransactionAborted):
                     await debit(a, account)
-            assert [a.state(account), b.state(account)].count(100) == 1
+            states = []
+            for node in (a, b):
+                with suppress(TransactionRefused):  # no form of the key leads to this node
+                    states.append(node.state(account))
+            assert len([state for state in states if state != 100]) == 1
 
 
 async def test_restarted_node_shows_no_state_before_it_opens_and_knows_its_commit(tmp_path):

@@ -31,6 +31,7 @@ from support.certificates import Authority, NodeFiles
 from support.raftmembers import CONFIG, stand
 from support.settle import until
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 from support.txnet import BankAccount, account, transfer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
@@ -67,7 +68,7 @@ class Member:
         options = {"tls": self.files.config(), "interceptors": [BearerToken(TOKEN)]}
         self.actors = ActorNode(self.id, self.directory, settings=PATIENT, **options)
         self.actors.register(Place, name=f"Place-{name}", factory=lambda _: Place(name))
-        self.bank = TransactionNode(self.id, self.directory, **options)
+        self.bank = TransactionNode(self.id, self.directory, **memory_logs(**options))
         self.bank.register(f"Account-{name}", BankAccount())
         self.store = KeyValueStore()
         self.consensus = RaftConsensus(
@@ -206,7 +207,7 @@ async def test_plaintext_node_cannot_call_into_an_mtls_cluster(tmp_path):
         settings = LinkSettings(timeout=0.5)
         async with (
             ActorNode(NodeId("x"), directory, settings=settings) as actors,
-            TransactionNode(NodeId("x"), directory) as bank,
+            TransactionNode(NodeId("x"), directory, **memory_logs()) as bank,
         ):
             with pytest.raises(OrbitError):
                 await actors.ref("Place-a", "x").invoke("where")

@@ -13,6 +13,7 @@ from orbit_net.server import Server
 from orbit_net.transactions import TransactionNode, TransactionOperation
 from support.orbit_rs import OrbitRsNode
 from support.settle import until
+from support.tx_logs import memory_logs
 from support.txnet import BankAccount, account
 
 pytestmark = pytest.mark.anyio
@@ -39,7 +40,7 @@ def info(name, target, *types):
 async def bank(name, *others, directory=None):
     """Give a node of ours with accounts of its own type, which knows ``others``."""
     infos = [info(name, "127.0.0.1:1", f"Account-{name}"), *(info(other.name, other.target) for other in others)]
-    node = TransactionNode(NodeId(name), StaticNodeResolver(infos), directory=directory)
+    node = TransactionNode(NodeId(name), StaticNodeResolver(infos), **memory_logs(directory=directory))
     node.register(f"Account-{name}", BankAccount())
     async with node, Server([node.service]) as server:
         [node.target] = await server.listen("127.0.0.1:0")
