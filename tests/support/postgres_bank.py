@@ -19,6 +19,7 @@ from orbit_net.transactions import (
 from support.etcd_server import free_ports
 from support.postgres_server import PASSWORD, postgres
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 
 BANK = NodeId("bank")
 DRIVERS = ("string", "pg8000", "psycopg")
@@ -134,10 +135,10 @@ async def nodes(connect, apply=change, *, shops=0, directory=None, config=FAST, 
     resolver = StaticNodeResolver(
         [NodeInfo(name, "127.0.0.1", port, NodeCapabilities(types.get(name, ()))) for name, port in ports.items()]
     )
-    bank = TransactionNode(BANK, resolver, directory=directory, config=config)
+    bank = TransactionNode(BANK, resolver, config=config, **memory_logs(directory=directory))
     bank.register("Account", PostgresParticipant(connect, apply, **options))
     bank.register("Counter", Counter())
-    running = [bank, *(TransactionNode(name, resolver, config=config) for name in names[1:])]
+    running = [bank, *(TransactionNode(name, resolver, config=config, **memory_logs()) for name in names[1:])]
     async with AsyncExitStack() as stack:
         for node in running:
             await stack.enter_async_context(node)

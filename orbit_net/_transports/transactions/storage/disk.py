@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.records import Stored, StoredDecisions, VoteRecord
     from orbit_net._transports.transactions.storage.encoding import AnyRecord
     from orbit_net._transports.transactions.storage.format1 import Tables
+    from orbit_net.model import NodeId
 
 
 _PIECE: Final = 64
@@ -113,7 +114,7 @@ class _Decisions(MemoryLog):
         self._opened = times
 
 
-class _Votes(MemoryVoteLog):
+class Votes(MemoryVoteLog):
     """The contents of a vote log on disk, which count the states that its files still hold after their removal."""
 
     def __init__(self) -> None:
@@ -124,9 +125,9 @@ class _Votes(MemoryVoteLog):
         super().write(records)
         self._most_states = max(self._most_states, len(self._states))
 
-    def records(self) -> Iterator[KeptRecord]:
+    def checkpoint(self) -> None:
+        """Note that a checkpoint discards the removed states."""
         self._most_states = len(self._states)
-        return super().records()
 
     @property
     def has_shrunk(self) -> bool:
@@ -153,6 +154,8 @@ class _DiskRecords:
         self._database = path.with_suffix(".db") if path.name == kind.name else None
         self._is_migrated = False
         self._lock = Lock()  # a checkpoint must see the contents between two batches
+        self._owner: str | None = None
+        self._is_adoption_due = False
 
     def _read(self) -> None:
         """Recover the contents. Raises :class:`StorageError`, or :class:`StorageCorrupted` for corruption."""
@@ -171,9 +174,22 @@ class _DiskRecords:
                 for batch in batches:
                     self._replay(batch.records)
             self._migrate()
+            self._check_owner()
         except BaseException:
             self.close()
             raise
+
+    def _check_owner(self) -> None:
+        """Refuse another node's log. Only a write adopts an unmarked one, so a wrong name at a start is harmless."""
+        if self._owner is not None:
+            is_empty = all(isinstance(record, Opened) for record in self._content.records())
+            self._log.check_owner(self._owner, is_empty=is_empty, may_adopt=False)
+            self._is_adoption_due = not is_empty
+
+    def _adopt(self) -> None:
+        assert self._owner is not None
+        self._log.check_owner(self._owner, is_empty=False)
+        self._is_adoption_due = False
 
     def _check_usable(self) -> None:
         """Raise :class:`StorageError` if the log, which is now locked, must not be used."""
@@ -219,9 +235,20 @@ class _DiskRecords:
 
     def _write(self, records: Sequence[AnyRecord]) -> None:
         self.writes += 1
+        if self._is_adoption_due:
+            self._adopt()
         with self._lock:
             self._log.append([encode_record(record) for record in records])
             self._content.write(records)
+
+    def belong_to(self, node_id: NodeId) -> None:
+        """Have :meth:`load` raise :class:`ConfigurationError` for another node's log. A node calls this itself."""
+        self._owner = str(node_id)
+
+    @property
+    def directory(self) -> Path | None:
+        """The log's directory, or None in a simulated file system."""
+        return self._log.path if isinstance(self._files, LocalFiles) else None
 
     @property
     def log_id(self) -> int:
@@ -312,14 +339,21 @@ class DiskVoteLog(_DiskRecords):
     log ``votes.db`` beside it is migrated. Otherwise it behaves like :class:`DiskLog`.
     """
 
+    _content_class = Votes
+
     def __init__(self, directory: Path | str, *, files: Files | None = None, random: Random | None = None) -> None:
-        self._votes = _Votes()
+        self._votes = self._content_class()
         super().__init__(self._votes, directory, _VOTES, files, random)
 
     @property
     def checkpoint_due(self) -> bool:
         """Whether the log is several times larger than its contents, because it has grown or they have shrunk."""
         return self._log.checkpoint_due or self._votes.has_shrunk
+
+    def checkpoint(self) -> None:
+        """Write a checkpoint and discard the records that it covers. Raises :class:`StorageError`."""
+        self._votes.checkpoint()
+        super().checkpoint()
 
     def load(self) -> Stored:
         """Open the participants' log, creating its directory if needed, and return its votes and actor states.
@@ -344,6 +378,4 @@ def is_built_in(log: object) -> bool:
 
 def local_directory(log: object) -> Path | None:
     """Return the directory of a vote log on the local file system, or None for any other log."""
-    if isinstance(log, DiskVoteLog) and isinstance(log._files, LocalFiles):  # noqa: SLF001 - same module
-        return log._log.path  # noqa: SLF001 - same module
-    return None
+    return log.directory if isinstance(log, DiskVoteLog) else None
