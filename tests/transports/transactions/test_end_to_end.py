@@ -15,7 +15,6 @@ from orbit_net.client import BreakerPolicy
 from orbit_net.errors import (
     AddressableNotFound,
     ConfigurationError,
-    OrbitTimeout,
     StorageError,
     TransactionAborted,
     TransactionInDoubt,
@@ -361,7 +360,7 @@ async def test_snapshot_reads_never_see_a_partial_transfer():
                     await transaction.add_operation(source, "debit", {"amount": half})
                     await transaction.add_operation(target, "credit", {"amount": half})
 
-                with suppress(OrbitTimeout):  # of a read, for which these nodes have a fifth of a second
+                with suppress(TransactionAborted):  # by a read, for which these nodes have a fifth of a second
                     await node.coordinator.transact(work)
 
         async with anyio.create_task_group() as tasks:

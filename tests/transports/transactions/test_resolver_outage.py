@@ -5,7 +5,7 @@ from functools import partial
 import anyio
 import pytest
 
-from orbit_net.errors import ClusterError
+from orbit_net.errors import ClusterError, TransactionAborted
 from support.by_hand import CHECKING, Resolver, running
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
@@ -43,8 +43,9 @@ async def test_failed_lookup_of_a_read_ends_in_cluster_error_and_is_retried_only
     async with running("b") as world:
         app = await world.start("app", resolver=failing_resolver(error, 5))
         attempts, began = [], anyio.current_time()
-        with pytest.raises(ClusterError, match=error.__name__) as raised:
+        with pytest.raises(TransactionAborted, match=error.__name__) as raised:
             await app.coordinator.transact(partial(withdraw_half, attempts), within=1)
+        assert isinstance(raised.value.__cause__, ClusterError)
         assert raised.value.retryable == is_outage
         assert (len(attempts) > 1, anyio.current_time() - began >= 1) == (is_outage, is_outage)
         assert (world.balance(CHECKING), world.in_doubt(), app.coordinator.under_way) == (100, 0, 0)

@@ -48,6 +48,7 @@ class Order:
         ({"taken": [["A", 1], ("A", 2)]}, "state['taken'][1] is a tuple"),
         ([{12: "ann"}], "state[0] has the key 12"),
         ({"12": "ann", 12: "bob"}, "state has the key 12"),
+        ({"seats": {1}}, "set is not JSON serializable"),
         ({None: 1}, "state has the key None"),
         (["\ud83d" + "\ude00"], "state[0] is a str that differs"),
     ],

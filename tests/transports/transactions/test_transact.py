@@ -261,3 +261,38 @@ async def test_read_after_a_change_is_refused_for_another_form_of_the_key():
             async with coordinator.transaction() as transaction:
                 await transaction.add_operation(AddressableReference("b", Int64Key(42)), "add", 1)
                 await transaction.read(AddressableReference.of("b", "42"))
+
+
+async def test_operation_that_is_not_awaited_aborts_the_transaction():
+    pending = []
+
+    async def forget(transaction):
+        await transaction.add_operation(CHECKING, "add", -30)
+        pending.append(transaction.add_operation(SAVINGS, "add", 30))
+
+    async with bank() as (world, coordinator):
+        with pytest.raises(ConfigurationError, match="not awaited"):
+            await coordinator.transact(forget)
+        with pytest.raises(TransactionRefused):
+            await pending[0]
+        assert (balances(world), coordinator.under_way) == ((100, 100), 0)
+
+
+async def test_reads_in_a_task_group_are_retried_in_an_outage_and_end_in_an_abort():
+    async def read_both(transaction):
+        async with anyio.create_task_group() as tasks:
+            for each in (CHECKING, SAVINGS):
+                tasks.start_soon(transaction.read, each)
+        return "read"
+
+    async def start_later():
+        await anyio.sleep(10)
+        await world.start("c")
+
+    async with bank() as (world, coordinator):
+        await world.stop("c")
+        with pytest.raises(TransactionAborted, match="a read has failed") as raised:
+            await coordinator.transact(read_both, within=2)
+        assert raised.value.retryable
+        world.tasks.start_soon(start_later)
+        assert await coordinator.transact(read_both, within=120) == "read"

@@ -15,10 +15,10 @@ import anyio.lowlevel
 
 from orbit_net._base.validation import Timeout, duration
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
-from orbit_net.errors import ConfigurationError, OrbitError, TransactionAborted
+from orbit_net.errors import ConfigurationError, OrbitError, TransactionAborted, TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
     from orbit_net._transports.transactions.core.messages import TransactionOperation
@@ -88,15 +88,17 @@ class Attempts:
                 async with self._engine.transaction(self._vote_timeout, self._count, attempt) as transaction:
                     result = await work(transaction)
                     is_committing = True
-            except OrbitError as error:
-                is_own = isinstance(error, TransactionAborted) if is_committing else error is attempt.failed_read
+            except Exception as error:
+                abort = _as_abort(error, attempt, is_committing=is_committing)
                 is_over = anyio.current_time() >= self._end and attempt.skipped_for is None
-                if not (is_own and error.retryable) or is_over:
-                    raise
+                if abort is None or not abort.retryable or is_over:
+                    if abort is None or abort is error:
+                        raise
+                    raise abort from error
             else:
                 return result
             finally:
-                attempt.failed_read = None  # its traceback refers to this frame
+                abort, attempt.failed_reads = None, ()  # their tracebacks refer to this frame
             self._count += 1
             await anyio.sleep(self._backoff())
             if has_fixed_operations:  # a program's function may turn to other actors
@@ -122,3 +124,26 @@ class Attempts:
 
     def __repr__(self) -> str:
         return f"<Attempts, {self._count} failed>"
+
+
+def _as_abort(error: Exception, attempt: Attempt, *, is_committing: bool) -> TransactionAborted | None:
+    """Return the abort that the error of a commit or of reads stands for, or None for any other error."""
+    if is_committing:
+        return error if isinstance(error, TransactionAborted) else None
+    causes = list(_leaves(error))  # a function may read in a task group
+    reads = [read for read in attempt.failed_reads if read in causes and not _is_misuse(read)]
+    if any(cause not in reads for cause in causes):
+        return None
+    return TransactionAborted(f"a read has failed: {reads[0]}", retryable=all(read.retryable for read in reads))
+
+
+def _is_misuse(error: OrbitError) -> bool:
+    return isinstance(error, (ConfigurationError, TransactionRefused)) and not error.retryable
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for inner in error.exceptions:
+            yield from _leaves(inner)
+    else:
+        yield error

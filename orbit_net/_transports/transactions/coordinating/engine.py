@@ -335,6 +335,10 @@ class CoordinatorEngine(Openable):
         opened = OpenTransaction(self, identity, attempt)
         try:
             yield opened
+            if attempt.unadded:
+                raise ConfigurationError(
+                    "the transaction has aborted, since a call of add_operation() was not awaited before its end"
+                )
             if attempt.may_be_empty and transaction.phase is Phase.ACTIVE and not transaction.operations:
                 self._abort_if_undecided(identity, "it has no operations")
                 return

@@ -13,7 +13,7 @@ from orbit_net._transports.transactions.core.messages import TransactionOperatio
 from orbit_net.errors import OrbitError, TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Coroutine, Mapping
 
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
     from orbit_net._transports.transactions.sending.outages import Obstacle
@@ -57,13 +57,15 @@ class Attempt:
         may_be_empty: Whether the transaction may end without operations.
         skippable_until: Until when an outage may abort it before any Prepare.
         skipped_for: The outage that has done so.
-        failed_read: The error of its last failed read. No other error of a program's function is retried.
+        failed_reads: The errors of its reads. No other error of a program's function is retried.
+        unadded: The calls of ``add_operation`` that have not run to their end.
     """
 
     may_be_empty: bool = False
     skippable_until: float | None = None
     skipped_for: Obstacle | None = None
-    failed_read: OrbitError | None = None
+    failed_reads: tuple[OrbitError, ...] = ()
+    unadded: int = 0
 
 
 @set_module("orbit_net.transactions")
@@ -82,15 +84,17 @@ class OpenTransaction:
         self._engine = engine
         self._attempt = attempt
 
-    async def add_operation(
+    def add_operation(
         self,
         target_actor: AddressableReference,
         operation_type: str,
         operation_data: Any = None,
         *,
         compensation_data: Any = None,
-    ) -> TransactionOperation:
+    ) -> Coroutine[Any, Any, TransactionOperation]:
         """Add an operation under a new ID, and return it. Raises like :meth:`TransactionCoordinator.add_operation`.
+
+        Await the call. If it is still pending at the commit, the transaction aborts with :class:`ConfigurationError`.
 
         Args:
             target_actor: The participant.
@@ -99,7 +103,14 @@ class OpenTransaction:
             compensation_data: A JSON description of how to undo it after a commit.
         """
         operation = TransactionOperation(str(uuid4()), target_actor, operation_type, operation_data, compensation_data)
-        await self._engine.add_operation(self.id, operation)
+        self._attempt.unadded += 1
+        return self._add(operation)
+
+    async def _add(self, operation: TransactionOperation) -> TransactionOperation:
+        try:
+            await self._engine.add_operation(self.id, operation)
+        finally:
+            self._attempt.unadded -= 1
         return operation
 
     async def read(self, actor: AddressableReference) -> Any:
@@ -110,7 +121,7 @@ class OpenTransaction:
         try:
             return await self._engine.read(self.id, actor)
         except OrbitError as error:
-            self._attempt.failed_read = error
+            self._attempt.failed_reads += (error,)
             raise
 
     def __repr__(self) -> str:

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.contracts import completed, is_written
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
-from orbit_net._base.strict_json import read_json, read_own_json
-from orbit_net._transports.transactions.core.messages import json_of
+from orbit_net._base.strict_json import read_json, read_own_json, write_json
 from orbit_net._transports.transactions.core.records import REMOVED
 from orbit_net.errors import InvocationFailed
 
@@ -63,13 +62,16 @@ def text_after(
 
 
 def _text_of(state: Any, behaviour: Behaviour, method: str) -> str:
-    text = json_of("the state", state)
-    if type(state) is not int and (stored := read_own_json(text)) != state:
-        raise InvocationFailed(
-            f"{type(behaviour).__name__}.{method}() returned a state that would not come back from JSON as it is: "
-            f"{_difference('state', state, stored)}"
-        )
-    return text
+    try:
+        text = write_json(state)
+    except (TypeError, ValueError) as error:  # it names a type, and has no data
+        fault = str(error)
+    else:
+        if type(state) is int or (stored := read_own_json(text)) == state:
+            return text
+        fault = _difference("state", state, stored)
+    name = type(behaviour).__name__
+    raise InvocationFailed(f"{name}.{method}() returned a state that would not come back from JSON as it is: {fault}")
 
 
 def _difference(place: str, given: Any, stored: Any) -> str:
