@@ -214,7 +214,7 @@ class TransactionNode(Openable):
 
     @checkpoint_failures
     async def resolve_lost(
-        self, coordinator: NodeId | str, *, hosts: Iterable[NodeId] | None = None
+        self, coordinator: NodeId | str, *, hosts: Iterable[NodeId | str] | None = None
     ) -> dict[TransactionId, bool]:
         """End the transactions that are in doubt on this node because ``coordinator`` has lost its log.
 

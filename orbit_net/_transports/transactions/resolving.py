@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.log.escape import quoted
-from orbit_net._base.validation import invalid_argument
+from orbit_net._base.validation import invalid_argument, several
 from orbit_net._transports.transactions.convert import TransactionIdConverter, TransactionStateConverter
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.serving.status import status_of
@@ -50,12 +50,12 @@ class Resolution:
         self._resolver = resolver
         self._databases = databases
 
-    async def run(self, coordinator: NodeId | str, hosts: Iterable[NodeId] | None) -> dict[TransactionId, bool]:
+    async def run(self, coordinator: NodeId | str, hosts: Iterable[NodeId | str] | None) -> dict[TransactionId, bool]:
         """Implement :meth:`TransactionNode.resolve_lost`."""
         listed = {info.id for info in getattr(self._resolver, "nodes", ())}
         if hosts is None and not listed:
             raise ConfigurationError("the resolver lists no nodes: pass all that have participants as hosts=")
-        witnesses = {self._node.node_id, *(listed if hosts is None else _checked_hosts(hosts))}
+        witnesses = {self._node.node_id, *(listed if hosts is None else _checked_hosts(hosts, listed))}
         in_doubt = self._node.service.in_doubt_transactions
         seen = host_of(self._node.participants).core.history.coordinators() | {each.coordinator for each in in_doubt}
         lost = self._find(coordinator, witnesses | listed | seen)
@@ -116,11 +116,14 @@ class Resolution:
         return f"<Resolution on {self._node.node_id}>"
 
 
-def _checked_hosts(hosts: Iterable[object]) -> list[NodeId]:
-    given = list(hosts)
-    nodes = [each for each in given if isinstance(each, NodeId)]
-    if nodes != given:
-        raise invalid_argument("hosts", hosts, "a list of NodeIds")
+def _checked_hosts(hosts: Iterable[object], listed: Collection[NodeId]) -> list[NodeId]:
+    """Return the nodes with these IDs, printed IDs or keys."""
+    by_key = {node.key: node for node in listed}
+    nodes = []
+    for given in several(hosts):
+        if not isinstance(given, (str, NodeId)):
+            raise invalid_argument("hosts", hosts, "a list of NodeIds or names of nodes")
+        nodes.append(given if isinstance(given, NodeId) else by_key.get(given) or NodeId.parse(given))
     return nodes
 
 

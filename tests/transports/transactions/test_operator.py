@@ -103,7 +103,7 @@ async def test_advice_for_a_transaction_in_doubt_works_without_an_orbit_node(cap
         await world.restart("app", log=MemoryLog())
         bank = await world.start("b")
         await anyio.sleep(SETTLED)
-        assert "participants.resolve()" in caplog.text
+        assert "resolve_lost()" in caplog.text
         await bank.participants.resolve(identity, commit=True)
         assert world.balance(CHECKING) == 70
 

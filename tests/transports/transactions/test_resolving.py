@@ -144,8 +144,8 @@ async def test_only_the_given_hosts_are_asked(tmp_path):
     async with in_doubt(tmp_path) as (hosts, identity):
         await hosts.serve(C, by_hand())
         with pytest.raises(ConfigurationError, match="hosts"):
-            await hosts.nodes[EVE].resolve_lost(LOST, hosts=["a", "b"])
-        assert await hosts.nodes[EVE].resolve_lost(LOST, hosts=[A, B]) == {identity: False}
+            await hosts.nodes[EVE].resolve_lost(LOST, hosts=[1])
+        assert await hosts.nodes[EVE].resolve_lost(LOST, hosts=["a", "default:b", B]) == {identity: False}
 
 
 @pytest.mark.parametrize("name", [LOST, "lost", "default:lost"], ids=repr)

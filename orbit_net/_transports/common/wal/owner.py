@@ -52,7 +52,9 @@ def check_owner(directory: LogDirectory, log_id: int, node: str, *, is_empty: bo
     if owner not in (None, node) and not is_empty:
         raise ConfigurationError(
             f"{directory.path} belongs to the node {quoted(str(owner))}, not to {node}. Check the node's name and its "
-            f"folder, and never start a node on a copy of another's. If it was renamed, delete {source}"
+            "folder, and never start a node on a copy of another's. To rename a member of a Raft group, add it as a "
+            "new member with an empty folder. To rename a host of built-in participants, run move_states(). If this "
+            f"renamed node only coordinates, delete {source}"
         )
     if is_empty or may_adopt or owner == node:
         write_owner(directory, log_id, node)

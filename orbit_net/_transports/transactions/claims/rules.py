@@ -52,13 +52,14 @@ class Judge:
             return (
                 f"the folder {claim.folder} of {claim.node} is new or obsolete: {self.name} knows that its states are "
                 f"in another folder, which was at {known.folder}. Check its path and volume. If that folder is lost, "
-                f"pass replaces='{known.log_id:x}': its built-in participants then start from their initial state. "
-                "Never start it on the lost folder again"
+                f"pass replaces='{known.log_id:x}': its built-in participants then lose all that only that folder "
+                "has. Never start it on the lost folder again"
             )
         if claim.starts and known.log_id == claim.log_id and known.start not in (0, *claim.starts, *claim.replaces):
             return (
                 f"the folder {claim.folder} of {claim.node} is an older copy: {self.name} knows of a later start, "
-                "whose commits it lacks. Use the current folder, or restore the folders of all nodes from one backup. "
+                "whose commits it lacks. Use the current folder, with its hidden files, or restore the folders of all "
+                "nodes from one backup. "
                 f"To accept the loss of those commits on this node alone, pass replaces='{known.start:x}'"
             )
         for actor_type, hosts in claim.hosts.items():
@@ -115,6 +116,6 @@ def obsolete_replaces(claim: Claim) -> str | None:
     if not found:
         return None
     return (
-        f"{claim.node} has replaces='{min(found):x}', which declares its own folder {claim.folder} lost. If this "
-        "folder was restored or found again, remove that argument"
+        f"{claim.node} has replaces='{min(found):x}', which declares its own folder {claim.folder} lost. If all "
+        "nodes were restored from one backup, remove that argument. Otherwise use the folder that has replaced this one"
     )

@@ -552,13 +552,12 @@ class ParticipantHost(Openable):
             return
         self._warned = {identity, *self._warned.intersection(self.core.in_doubt_transactions)}
         _log.warning(
-            "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the outcome on the other "
-            "participants with participants.status(), and finish it here with participants.resolve(). On an "
-            "OrbitNode, use 'orbit-net tx outcome' and 'orbit-net tx resolve', and on an EmbeddedNode resolve_lost()",
+            "%s is in doubt on %s, and its actors are locked: its coordinator %s. %s the node's resolve_lost() on each "
+            "host. On an OrbitNode, use 'orbit-net tx outcome' and 'orbit-net tx resolve'",
             identity,
             self.node_id,
             "does not respond" if state is None else f"reports {state}",
-            "Check" if lost else "Restart it with its log; if that is impossible, check",
+            "Call" if lost else "Restart it with its log; if that is impossible, call",
         )
 
     def _not_reached(self, node: NodeId, message: TransactionMessage, error: BaseException) -> None:

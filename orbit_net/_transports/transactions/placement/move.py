@@ -159,7 +159,7 @@ class _Folder:
             raise StorageError(
                 f"cannot move states: {node} has unfinished transactions, such as {unfinished[0]}. Run the nodes as "
                 "before until participants.in_doubt and coordinator.under_way are 0 on each, and stop them gracefully. "
-                "End those of a lost coordinator with participants.resolve(), and those in coordinator.refused_commits "
+                "End those of a lost coordinator with resolve_lost(), and those in coordinator.refused_commits "
                 "with coordinator.forget()"
             )
         self.states = stored.states

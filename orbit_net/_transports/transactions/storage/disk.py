@@ -46,7 +46,7 @@ _PIECE: Final = 64
 
 _DECISIONS_LOST: Final = (
     "Do not restore an older copy, which could reverse commit decisions: move the directory away and start with a new "
-    "one. Participants that are in doubt will log a warning; finish their transactions with participants.resolve(), "
+    "one. Participants that are in doubt will log a warning; finish their transactions with resolve_lost(), "
     "or on an OrbitNode with 'orbit-net tx resolve'"
 )
 _VOTES_LOST: Final = (
