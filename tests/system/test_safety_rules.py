@@ -282,7 +282,7 @@ async def test_members_with_missing_folders_found_no_second_group_and_catch_up(r
             assert [await node.read() for node in emptied] == ["new", "new"]
 
 
-@applies_to(HOSTS, but={OrbitHost: "its peers record only the ID of its log"})
+@applies_to(HOSTS)
 async def test_host_on_an_older_copy_is_refused(run, tmp_path):
     await back_up_and_run_on(run, tmp_path)
     async with run("ac", tmp_path / "live"):

@@ -11,7 +11,8 @@ the homes of all shards and exchanges them with the other nodes, so tracking the
 
 The log ID protects against a lost disk. A node that has lost its disk starts with an empty vote log, and must not
 mistake that log for the real state. The empty log has a new ID, which differs from the ID in the shard's home. A node
-votes for an actor only if those two IDs match.
+votes for an actor only if those two IDs match. An older copy of the log has the same ID, so the nodes also record each
+other's latest start; see :mod:`.starts`.
 
 A cluster has no shards until a program first registers a transaction participant on one of its nodes. The nodes then
 agree on the list of shards, and store it. This step is called *founding*.

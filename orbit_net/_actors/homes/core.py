@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.homes.record import Home, Record
+from orbit_net._actors.homes.starts import KnownStarts, Starts
 from orbit_net._transports.common.directory.placement import choose
 from orbit_net._transports.common.model.key import forms_of
 from orbit_net.errors import TransactionRefused
@@ -71,6 +72,7 @@ class HomesCore:
         """Whether the vote log is on disk and has states."""
         self.views: dict[NodeId, View | None] = {}
         """None for a node that keeps no record: Orbit-RS."""
+        self.starts = Starts(log_id, (), KnownStarts())
         self._joins = joins
 
     @property
@@ -89,7 +91,9 @@ class HomesCore:
 
     @property
     def lost(self) -> frozenset[NodeId]:
-        """The shards whose home is this node, and whose state is not in its log."""
+        """The shards whose home is this node, and whose state is not in its log, or is outdated there."""
+        if self.starts.missed():
+            return self.owned
         record = self.record
         return frozenset(
             shard
@@ -206,12 +210,19 @@ class HomesCore:
 
     def failure(self) -> str | None:
         """Return why the log must not be used until an operator acts."""
-        if lost := self.lost:
-            return self.disagreement() or (
-                f"{self.node.key} has lost the transaction log of shard {names(lost)}: put its node.data folder back, "
-                "restore the cluster with 'orbit-net snapshot restore', or run 'orbit-net members accept-loss'"
+        lost, disagreement = self.lost, self.disagreement()
+        if disagreement or not lost:
+            return disagreement
+        if witnesses := self.starts.missed():
+            return (
+                f"the node.data folder of {self.node.key} is an older copy: it lacks the commits of shard "
+                f"{names(lost)} since a later start, which is known to {names(witnesses)}. Put the current folder "
+                "back, stop all nodes and restore them from one backup, or run 'orbit-net members accept-loss'"
             )
-        return self.disagreement()
+        return (
+            f"{self.node.key} has lost the transaction log of shard {names(lost)}: put its node.data folder back, "
+            "restore the cluster with 'orbit-net snapshot restore', or run 'orbit-net members accept-loss'"
+        )
 
     def pending(self) -> str | None:
         """Return what the node waits for before it can use its log."""

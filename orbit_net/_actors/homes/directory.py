@@ -6,13 +6,13 @@ import logging
 from contextlib import contextmanager
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from orbit_net._actors.homes.core import MEMORY, HomesCore, names, shards_of
-from orbit_net._actors.homes.encoding import view_from_proto, view_to_proto
+from orbit_net._actors.homes.encoding import starts_from_proto, view_from_proto, view_to_proto
 from orbit_net._actors.homes.record import Record
 from orbit_net._actors.homes.store import RecordStore
 from orbit_net._base.aio.gather import gather
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from os import PathLike
 
     from orbit_net._actors.homes.core import View
+    from orbit_net._actors.homes.starts import KnownStarts, StartsReport
     from orbit_net._rpc.transport.security.credentials import Credentials
     from orbit_net.client import Channel, TransportConfig
     from orbit_net.model import AddressableReference, NodeId
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
 
 
 _log: Final = logging.getLogger("orbit_net.node")
+
+_Stored = TypeVar("_Stored")
 
 _TIMEOUT: Final = 2.0
 """Seconds for one exchange of views."""
@@ -101,7 +104,8 @@ class HomeDirectory:
         self._writing = anyio.Lock()
         self._changed = Signal()
         self._checked = False  # whether each node was contacted once
-        self._sent: dict[NodeId, tuple[View, float]] = {}
+        self._has_reports = False  # whether each node was asked for the start that it has recorded
+        self._sent: dict[NodeId, tuple[tuple[View, bool], float]] = {}
         self._holds = self._freezes = 0
         # Derived from the core by _refresh, for the checks that run for each vote.
         self._view = self.core.view
@@ -144,6 +148,8 @@ class HomeDirectory:
         if not has_log:
             await transactions.open()
         self.core.log_id = self.custody.log_id or MEMORY
+        if self._store is not None:
+            self.core.starts = await run_watched(self._store, self._store.begin_start, self.core.log_id)
         self._checked = len(self.addresses) == 1
         self._refresh()
         if self.transactional:
@@ -182,14 +188,29 @@ class HomeDirectory:
             core.used = core.log_id != MEMORY and self.custody.used
             record = core.advance(self.addresses.keys()) if change is None else change(core.record)
             if record != core.record and self._store is not None:
-                try:
-                    await run_watched(self._store, self._store.save, record)
-                except StorageError as error:
-                    self.failure = error
-                    self._refresh()
-                    raise
+                await self._save(self._store.save, record)
             core.record = record
+            await self._set_starts(core.starts.advance())
             self._refresh()
+
+    async def accept_older_copy(self) -> None:
+        """Make this log the current one, if it is an older copy. Raises :class:`StorageError`."""
+        async with self._writing:
+            await self._set_starts(self.core.starts.accept_loss())
+            self._refresh()
+
+    async def _set_starts(self, known: KnownStarts) -> None:
+        if known != self.core.starts.known and self._store is not None:
+            await self._save(self._store.save_starts, known)
+        self.core.starts.known = known
+
+    async def _save(self, save: Callable[[_Stored], None], value: _Stored) -> None:
+        try:
+            await run_watched(self._store, save, value)
+        except StorageError as error:
+            self.failure = error
+            self._refresh()
+            raise
 
     def _refresh(self) -> None:
         core = self.core
@@ -207,34 +228,54 @@ class HomeDirectory:
         if changed:
             self._changed.set()
 
-    async def receive(self, view: View) -> View:
+    async def receive(self, view: View, starts: StartsReport | None = None) -> View:
         """Take in another node's view, and return the own one. That of an unknown node is ignored."""
         if view.node != self.node_id and view.node in self.addresses:
             self.core.views[view.node] = view
+            if starts is not None:
+                self.core.starts.reports[view.node] = starts
         await self.update()
         return self._view
+
+    @property
+    def _announces(self) -> bool:
+        """Whether the others are to record this start. An older copy of a node without shards lacks no state."""
+        return self._has_reports and self._view.recorded and bool(self._owned) and not self.core.lost
+
+    def starts_for(self, node: NodeId) -> StartsReport:
+        """Return the report of starts that goes to another node with the view."""
+        return self.core.starts.report_for(node, announces=self._announces)
 
     async def publish(self) -> None:
         """Exchange views with each node that may lack this one's."""
         now, due = anyio.current_time(), []
+        current = self._view, self._announces
         for node in self.addresses.keys() - {self.node_id}:
-            view, until = self._sent.get(node, (None, -inf))
-            if view != self._view or now >= until or not self.verified or self.core.difference(node):
+            sent, until = self._sent.get(node, (None, -inf))
+            if sent != current or now >= until or not self.verified or self.core.difference(node):
                 due.append((node,))
         if due:
             await gather(self.exchange, due)
-        self._checked = True
+        if not self._has_reports:
+            self._has_reports = True
+            if self._announces and self._sent:  # before the first vote, to the nodes that have just answered
+                await gather(self.exchange, [(node,) for node in self._sent])
+        was_checked, self._checked = self._checked, True
         await self.update()
+        if not was_checked:
+            self._changed.set()  # also if the node still waits for its peers, which does not delay its readiness
 
     async def exchange(self, node: NodeId) -> bool:
         """Exchange views with one node; return whether it answered."""
-        own, views = self._view, self.core.views
+        sent, views = (self._view, self._announces), self.core.views
+        request = view_to_proto(self._view, self.starts_for(node))
         try:
             async with self.connect(node) as channel:
-                answer = await HomesServiceStub(channel).exchange_views(view_to_proto(own), timeout=_TIMEOUT)
+                answer = await HomesServiceStub(channel).exchange_views(request, timeout=_TIMEOUT)
             view: View | None = view_from_proto(answer)
             if view is not None and view.node != node:
                 raise NodeNotFound(f"expected the node {node}, but {view.node} answers at its address")
+            self.core.starts.reports[node] = starts_from_proto(answer)
         except OrbitError as error:
             if not (isinstance(error, RpcError) and error.status is Status.UNIMPLEMENTED):
                 _log.debug(
@@ -245,7 +286,7 @@ class HomeDirectory:
                 return False
             view = None
         views[node] = view
-        self._sent[node] = own, anyio.current_time() + _REFRESH
+        self._sent[node] = sent, anyio.current_time() + _REFRESH
         await self.update()
         return True
 

@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.homes.core import View
 from orbit_net._actors.homes.record import Home
+from orbit_net._actors.homes.starts import StartsReport
 from orbit_net._transports.transactions.core.records import Kept, Known, Pruned, Stored
 from orbit_net._transports.transactions.storage.encoding import decode_record, encode_record
 from orbit_net._transports.transactions.storage.log import MemoryVoteLog
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.node import HomesView, ShardHome
+from orbit_net.proto.orbit.node import HomesView, ShardHome, Starts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -20,15 +21,24 @@ if TYPE_CHECKING:
 _CHUNK: Final = 65_536
 
 
-def view_to_proto(view: View) -> HomesView:
-    """Return the message of a view."""
+def view_to_proto(view: View, starts: StartsReport | None = None) -> HomesView:
+    """Return the message of a view. Only an exchange of views has ``starts``."""
     homes = [
         ShardHome(shard=str(shard), node=str(home.node), log_id=home.log_id, version=home.version)
         for shard, home in sorted(view.homes.items())
     ]
-    return HomesView(
+    message = HomesView(
         node=str(view.node), origin=view.origin, homes=homes, recorded=view.recorded, fresh=view.fresh, used=view.used
     )
+    if starts is not None:
+        message.starts = Starts(log_id=starts.log_id, announced=list(starts.announced), recorded=dict(starts.recorded))
+    return message
+
+
+def starts_from_proto(message: HomesView) -> StartsReport:
+    """Return the report of starts in a message."""
+    starts = message.starts or Starts()
+    return StartsReport(starts.log_id, tuple(starts.announced), dict(starts.recorded))
 
 
 def view_from_proto(message: HomesView | None) -> View:

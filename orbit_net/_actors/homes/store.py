@@ -5,15 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.homes.record import Record, decode_homes, encode_homes
+from orbit_net._actors.homes.starts import KnownStarts, Starts
 from orbit_net._transports.common.wal import LocalFiles, RecordLog
 from orbit_net._transports.common.wal.folders import TRANSACTION_LOG, TRANSACTIONS, check_folder, decoding, names_in
-from orbit_net.errors import StorageError
+from orbit_net._transports.transactions.storage.marks import read_mark, write_mark
+from orbit_net._transports.transactions.storage.starts import add_start
+from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
 _ADVICE: Final = "Move this directory away and start the node again: it gets the record from the other nodes"
+_KNOWN_STARTS: Final = ".known-starts.json"
 
 
 class RecordStore:
@@ -47,6 +52,30 @@ class RecordStore:
     def save(self, record: Record) -> None:
         """Store a record durably."""
         self._log.append([encode_homes(record)])
+
+    def begin_start(self, log_id: int) -> Starts:
+        """Store a new start of the open vote log durably, and return all that is stored of starts."""
+        own = add_start(self._folder / "transactions" / "votes", log_id)
+        return Starts(log_id, own, self.load_starts())
+
+    def load_starts(self) -> KnownStarts:
+        """Return the starts of the other nodes, and those whose loss was accepted."""
+        path = self._log.path / _KNOWN_STARTS
+        try:
+            stored = read_mark(path, dict)
+            if stored is None:
+                return KnownStarts()
+            peers = {NodeId.parse(node): dict(logs) for node, logs in stored["peers"].items()}
+            return KnownStarts(peers, tuple(stored["accepted"]))
+        except StorageError as error:
+            raise StorageError(f"{error}. If the file is damaged, delete it") from error
+        except (LookupError, TypeError, ValueError, AttributeError, ConfigurationError) as error:
+            raise StorageError(f"failed to read {path}: an entry is invalid: {error!r}. Delete the file") from error
+
+    def save_starts(self, known: KnownStarts) -> None:
+        """Store what :meth:`load_starts` returns, durably."""
+        peers = {str(node): list(logs.items()) for node, logs in known.peers.items()}
+        write_mark(self._log.path / _KNOWN_STARTS, {"peers": peers, "accepted": known.accepted})
 
     def close(self) -> None:
         """Close the log and release its lock."""

@@ -3,8 +3,9 @@
 import json
 import shlex
 import shutil
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
+from threading import Lock
 
 import anyio
 import pytest
@@ -14,6 +15,7 @@ from orbit_net._actors.homes.encoding import view_to_proto
 from orbit_net._actors.homes.record import Record
 from orbit_net._actors.homes.store import RecordStore
 from orbit_net._actors.keyspace.member_list import number_of
+from orbit_net._transports.common.wal import files
 from orbit_net._transports.transactions.placement.custody import Custody
 from orbit_net.cli import main
 from orbit_net.client import Channel
@@ -192,6 +194,108 @@ async def test_accept_loss_command_resets_only_the_state_of_the_node_that_lost_i
         assert await nodes.cli(f"members accept-loss @ {option}", "b") == 0
         assert set(await nodes.balances("b", nodes.stored_on("b"))) == {balance}
         assert set(await nodes.balances("b", nodes.stored_on("a"))) == {INITIAL + 10}
+
+
+@slow
+async def test_new_node_whose_peers_are_down_is_ready_and_reports_no_state(tmp_path):
+    async with running(tmp_path) as nodes:
+        await nodes.ready("a", "ab")
+        with pytest.raises(TransactionRefused, match="waits for an answer from b"):
+            nodes["a"].transactions.state(PURSES[0])
+
+
+def swap(folder, other):
+    aside = folder.rename(folder.with_name("aside"))
+    other.rename(folder)
+    aside.rename(other)
+
+
+async def back_up_and_run_on(nodes, names):
+    """Leave the folders after one ``fill`` in ``copy``, and the stopped nodes after two."""
+    await nodes.ready(names)
+    await nodes.fill("a")
+    await nodes.stop()
+    for name in names:
+        shutil.copytree(nodes.folder / name, nodes.folder / "copy" / name)
+    await nodes.ready(names)
+    await nodes.fill("a")
+    await nodes.stop()
+
+
+@slow
+@pytest.mark.parametrize("order", ["ab", "ba"], ids=["peer first", "copy first"])
+async def test_older_copy_is_refused_until_its_loss_is_accepted(tmp_path, capsys, order):
+    async with running(tmp_path) as nodes:
+        await back_up_and_run_on(nodes, "ab")
+        swap(tmp_path / "b", tmp_path / "copy" / "b")
+        for name in order:
+            await nodes.ready(name, "ab")
+        with pytest.raises(TransactionAborted, match=r"of b is an older copy.*accept-loss") as refused:
+            await nodes.fill("a")
+        assert not refused.value.retryable
+        assert await nodes.cli("status @ --interval 0", "a") == 1
+        assert "older copy" in capsys.readouterr().out
+        assert await nodes.cli("backup @ saved", "a") != 0
+        assert await nodes.cli("members remove @ b", "a") != 0
+
+        assert await nodes.cli("members accept-loss @", "b") == 0
+        assert set(await nodes.balances("a", nodes.stored_on("b"))) == {INITIAL + 5}
+        await nodes.stop()
+        await nodes.ready("ab")
+        assert set(await nodes.balances("a", nodes.stored_on("b"))) == {INITIAL + 5}
+        assert set(await nodes.balances("a", nodes.stored_on("a"))) == {INITIAL + 10}
+
+        await nodes.stop("b")
+        swap(tmp_path / "b", tmp_path / "copy" / "b")
+        await nodes.ready("b", "ab")
+        with pytest.raises(TransactionAborted, match="older copy"):
+            await nodes.fill("a")
+
+
+@slow
+async def test_refused_copy_is_not_recorded_by_a_peer_that_has_missed_the_later_start(tmp_path):
+    async with running(tmp_path) as nodes:
+        await back_up_and_run_on(nodes, "abc")
+        for name in "bc":
+            swap(tmp_path / name, tmp_path / "copy" / name)
+        await nodes.ready("acb")
+        with pytest.raises(TransactionRefused, match="older copy"):
+            nodes["b"].transactions.state(nodes.stored_on("b")[0])
+        await nodes.stop("b")
+        swap(tmp_path / "b", tmp_path / "copy" / "b")
+        await nodes.ready("b", "abc")
+        assert set(await nodes.balances("a", nodes.stored_on("b"))) == {INITIAL + 10}
+
+
+@slow
+@pytest.mark.parametrize("is_new", [True, False], ids=["first start", "restart"])
+async def test_node_that_dies_at_any_step_of_its_start_is_not_refused(tmp_path, monkeypatch, is_new):
+    """The folders are copied before each sync of either node, which is what a kill at that moment leaves."""
+    images, copying = [], Lock()
+
+    def sync(descriptor):
+        with copying, suppress(shutil.Error):  # the other node has just renamed a file
+            images.append(tmp_path / "images" / str(len(images)))
+            for name in "ab":  # a first, so that it has recorded nothing that b's image lacks
+                shutil.copytree(tmp_path / name, images[-1] / name, ignore=shutil.ignore_patterns("lock"))
+
+    (tmp_path / "b").mkdir()
+    async with running(tmp_path) as nodes:
+        if not is_new:
+            await nodes.ready("ab")
+            await nodes.fill("a")
+            await nodes.stop()
+        await nodes.ready("a", "ab")
+        with monkeypatch.context() as patch:
+            patch.setattr(files, "_DATA_SYNC", sync)
+            patch.setattr(files, "full_sync", sync)
+            await nodes.ready("b", "ab")
+        await nodes.stop()
+        assert len(images) > 4
+        for nodes.folder in images:
+            await nodes.ready("ab")
+            assert set(await nodes.balances("a")) == {INITIAL if is_new else INITIAL + 5}, nodes.folder
+            await nodes.stop()
 
 
 @slow

@@ -13,7 +13,14 @@ import anyio.lowlevel
 from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.homes.core import merge_states, names
-from orbit_net._actors.homes.encoding import decode_states, encode_states, rechunk, view_from_proto, view_to_proto
+from orbit_net._actors.homes.encoding import (
+    decode_states,
+    encode_states,
+    rechunk,
+    starts_from_proto,
+    view_from_proto,
+    view_to_proto,
+)
 from orbit_net._actors.state.identity import IDENTITY
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES
 from orbit_net._base.aio.threads import run_to_completion
@@ -88,7 +95,8 @@ class HomesService(HomesServiceBase):
         with _statuses():
             view, call = view_from_proto(request), current_call()
             if check_claim(self._gate, call, view.node):
-                return view_to_proto(await self._homes.receive(view))
+                own = await self._homes.receive(view, starts_from_proto(request))
+                return view_to_proto(own, self._homes.starts_for(view.node))
             check_authorized(self._gate, call)
             return view_to_proto(self._homes.core.view)
 
@@ -282,6 +290,8 @@ class HomesService(HomesServiceBase):
                         raise ClusterError(pending)
                     raise GRPCError(Status.NOT_FOUND, f"{node.key} has lost no transactional state")
                 await self._take_over(node, shards, stored, unconfirmed=False)
+                if node == homes.node_id:
+                    await homes.accept_older_copy()
             _log.warning(
                 "an operator accepted the loss of transactional state shard %s: "
                 "%s serves it with %d actors from a backup",

@@ -50,6 +50,7 @@ __all__ = [
     "ResolveTransactionResponse",
     "ShardHome",
     "SnapshotHead",
+    "Starts",
     "StatePart",
     "StoreReport",
     "TransactionReport",
@@ -342,6 +343,9 @@ class HomesView(_pb.Message, name="orbit.node.HomesView", pool=default_message_p
 
     used: "bool" = _pb.declare(6, "bool")
     """Of a proposal: the node has states on disk."""
+
+    starts: "Starts | None" = _pb.declare(7, "message", optional=True)
+    """Only in ExchangeViews, and not from releases before 0.13.0."""
 
 
 @_pb.dataclass
@@ -707,6 +711,22 @@ class SnapshotHead(_pb.Message, name="orbit.node.SnapshotHead", pool=default_mes
 
 
 @_pb.dataclass
+class Starts(_pb.Message, name="orbit.node.Starts", pool=default_message_pool):
+    """The random IDs of nodes' starts. An older copy of a vote log lacks the start that another node has recorded."""
+
+    log_id: "int" = _pb.declare(1, "fixed64")
+    """The ID of the sender's vote log."""
+
+    announced: "list[int]" = _pb.declare(2, "fixed64", repeated=True)
+    """Its starts, the latest last. The receiver records that one, unless the list lacks the one that it has recorded.
+    Empty while the sender has not compared them with the other nodes' records, or serves no shard.
+    """
+
+    recorded: "dict[int, int]" = _pb.declare(3, "map", map_meta=("fixed64", "fixed64"))
+    """The latest start of the receiver that the sender has recorded, by the ID of the receiver's vote log."""
+
+
+@_pb.dataclass
 class StatePart(_pb.Message, name="orbit.node.StatePart", pool=default_message_pool):
     """A piece of a node's durable state. A backup file is a sequence of these."""
 
@@ -775,31 +795,35 @@ _pb.register_files(
         'orbit/node/homes.proto':
         b"\x0a\x16orbit/node/homes.proto\x12\x0aorbit.node\"f\x0a\x09ShardHome\x12\x14\x0a\x05shard\x18\x01 \x01(\x09R"
         b"\x05shard\x12\x12\x0a\x04node\x18\x02 \x01(\x09R\x04node\x12\x15\x0a\x06log_id\x18\x03 \x01(\x06R\x05logId"
-        b"\x12\x18\x0a\x07version\x18\x04 \x01(\x04R\x07version\"\xaa\x01\x0a\x09HomesView\x12\x12\x0a\x04node\x18\x01"
+        b"\x12\x18\x0a\x07version\x18\x04 \x01(\x04R\x07version\"\xd6\x01\x0a\x09HomesView\x12\x12\x0a\x04node\x18\x01"
         b" \x01(\x09R\x04node\x12\x16\x0a\x06origin\x18\x02 \x01(\x09R\x06origin\x12+\x0a\x05homes\x18\x03 \x03(\x0b2"
         b"\x15.orbit.node.ShardHomeR\x05homes\x12\x1a\x0a\x08recorded\x18\x04 \x01(\x08R\x08recorded\x12\x14\x0a\x05fr"
-        b"esh\x18\x05 \x01(\x08R\x05fresh\x12\x12\x0a\x04used\x18\x06 \x01(\x08R\x04used\"\x11\x0a\x0fGetHomesRequest"
-        b"\"\xb6\x02\x0a\x10GetHomesResponse\x12)\x0a\x04view\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12"
-        b"I\x0a\x09addresses\x18\x02 \x03(\x0b2+.orbit.node.GetHomesResponse.AddressesEntryR\x09addresses\x12$\x0a\x0d"
-        b"transactional\x18\x03 \x01(\x08R\x0dtransactional\x12\x12\x0a\x04raft\x18\x04 \x01(\x08R\x04raft\x12\x1a\x0a"
-        b"\x08keyspace\x18\x05 \x01(\x08R\x08keyspace\x12\x18\x0a\x07problem\x18\x06 \x01(\x09R\x07problem\x1a<\x0a"
-        b"\x0eAddressesEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05v"
-        b"alue:\x028\x01\"!\x0a\x0fHandOverRequest\x12\x0e\x0a\x02to\x18\x01 \x01(\x09R\x02to\"A\x0a\x11AcceptLossRequ"
-        b"est\x12\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records\"'"
-        b"\x0a\x0dBackupRequest\x12\x16\x0a\x06actors\x18\x01 \x01(\x08R\x06actors\"\xcc\x01\x0a\x09StatePart\x12)\x0a"
-        b"\x04view\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07r"
-        b"ecords\x12,\x0a\x04raft\x18\x03 \x01(\x0b2\x18.orbit.node.SnapshotHeadR\x04raft\x12\x1a\x0a\x08snapshot\x18"
-        b"\x04 \x01(\x0cR\x08snapshot\x120\x0a\x06actors\x18\x05 \x01(\x0b2\x18.orbit.node.ActorRecordsR\x06actors\"A"
-        b"\x0a\x0cActorRecords\x121\x0a\x07records\x18\x01 \x03(\x0b2\x17.orbit.node.ActorRecordR\x07records\"V\x0a"
-        b"\x0bActorRecord\x12\x14\x0a\x05actor\x18\x01 \x01(\x09R\x05actor\x12\x12\x0a\x04data\x18\x02 \x01(\x0cR\x04d"
-        b"ata\x12\x15\x0a\x03due\x18\x03 \x01(\x03H\x00R\x03due\x88\x01\x01B\x06\x0a\x04_due\"T\x0a\x0cSnapshotHead"
-        b"\x12\x14\x0a\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\x0a"
-        b"\x08keyspace\x18\x03 \x01(\x08R\x08keyspace2\x99\x03\x0a\x0cHomesService\x12=\x0a\x0dExchangeViews\x12\x15.o"
-        b"rbit.node.HomesView\x1a\x15.orbit.node.HomesView\x12=\x0a\x0bImportState\x12\x15.orbit.node.StatePart\x1a"
-        b"\x15.orbit.node.HomesView(\x01\x12E\x0a\x08GetHomes\x12\x1b.orbit.node.GetHomesRequest\x1a\x1c.orbit.node.Ge"
-        b"tHomesResponse\x12>\x0a\x08HandOver\x12\x1b.orbit.node.HandOverRequest\x1a\x15.orbit.node.HomesView\x12D\x0a"
-        b"\x0aAcceptLoss\x12\x1d.orbit.node.AcceptLossRequest\x1a\x15.orbit.node.HomesView(\x01\x12>\x0a\x06Backup\x12"
-        b"\x19.orbit.node.BackupRequest\x1a\x15.orbit.node.StatePart(\x010\x01b\x06proto3",
+        b"esh\x18\x05 \x01(\x08R\x05fresh\x12\x12\x0a\x04used\x18\x06 \x01(\x08R\x04used\x12*\x0a\x06starts\x18\x07 "
+        b"\x01(\x0b2\x12.orbit.node.StartsR\x06starts\"\xb8\x01\x0a\x06Starts\x12\x15\x0a\x06log_id\x18\x01 \x01(\x06R"
+        b"\x05logId\x12\x1c\x0a\x09announced\x18\x02 \x03(\x06R\x09announced\x12<\x0a\x08recorded\x18\x03 \x03(\x0b2 ."
+        b"orbit.node.Starts.RecordedEntryR\x08recorded\x1a;\x0a\x0dRecordedEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x06R"
+        b"\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"\x11\x0a\x0fGetHomesRequest\"\xb6\x02"
+        b"\x0a\x10GetHomesResponse\x12)\x0a\x04view\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12I\x0a\x09a"
+        b"ddresses\x18\x02 \x03(\x0b2+.orbit.node.GetHomesResponse.AddressesEntryR\x09addresses\x12$\x0a\x0dtransactio"
+        b"nal\x18\x03 \x01(\x08R\x0dtransactional\x12\x12\x0a\x04raft\x18\x04 \x01(\x08R\x04raft\x12\x1a\x0a\x08keyspa"
+        b"ce\x18\x05 \x01(\x08R\x08keyspace\x12\x18\x0a\x07problem\x18\x06 \x01(\x09R\x07problem\x1a<\x0a\x0eAddresses"
+        b"Entry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028"
+        b"\x01\"!\x0a\x0fHandOverRequest\x12\x0e\x0a\x02to\x18\x01 \x01(\x09R\x02to\"A\x0a\x11AcceptLossRequest\x12"
+        b"\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records\"'\x0a\x0dB"
+        b"ackupRequest\x12\x16\x0a\x06actors\x18\x01 \x01(\x08R\x06actors\"\xcc\x01\x0a\x09StatePart\x12)\x0a\x04view"
+        b"\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records"
+        b"\x12,\x0a\x04raft\x18\x03 \x01(\x0b2\x18.orbit.node.SnapshotHeadR\x04raft\x12\x1a\x0a\x08snapshot\x18\x04 "
+        b"\x01(\x0cR\x08snapshot\x120\x0a\x06actors\x18\x05 \x01(\x0b2\x18.orbit.node.ActorRecordsR\x06actors\"A\x0a"
+        b"\x0cActorRecords\x121\x0a\x07records\x18\x01 \x03(\x0b2\x17.orbit.node.ActorRecordR\x07records\"V\x0a\x0bAct"
+        b"orRecord\x12\x14\x0a\x05actor\x18\x01 \x01(\x09R\x05actor\x12\x12\x0a\x04data\x18\x02 \x01(\x0cR\x04data\x12"
+        b"\x15\x0a\x03due\x18\x03 \x01(\x03H\x00R\x03due\x88\x01\x01B\x06\x0a\x04_due\"T\x0a\x0cSnapshotHead\x12\x14"
+        b"\x0a\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\x0a\x08keys"
+        b"pace\x18\x03 \x01(\x08R\x08keyspace2\x99\x03\x0a\x0cHomesService\x12=\x0a\x0dExchangeViews\x12\x15.orbit.nod"
+        b"e.HomesView\x1a\x15.orbit.node.HomesView\x12=\x0a\x0bImportState\x12\x15.orbit.node.StatePart\x1a\x15.orbit."
+        b"node.HomesView(\x01\x12E\x0a\x08GetHomes\x12\x1b.orbit.node.GetHomesRequest\x1a\x1c.orbit.node.GetHomesRespo"
+        b"nse\x12>\x0a\x08HandOver\x12\x1b.orbit.node.HandOverRequest\x1a\x15.orbit.node.HomesView\x12D\x0a\x0aAcceptL"
+        b"oss\x12\x1d.orbit.node.AcceptLossRequest\x1a\x15.orbit.node.HomesView(\x01\x12>\x0a\x06Backup\x12\x19.orbit."
+        b"node.BackupRequest\x1a\x15.orbit.node.StatePart(\x010\x01b\x06proto3",
         'orbit/node/operator.proto':
         b"\x0a\x19orbit/node/operator.proto\x12\x0aorbit.node\",\x0a\x10GetReportRequest\x12\x18\x0a\x07refresh\x18"
         b"\x01 \x01(\x08R\x07refresh\"\xc4\x05\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06n"
