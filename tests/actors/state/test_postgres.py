@@ -70,7 +70,10 @@ async def test_postgres_sslmode_controls_encryption_and_certificate_verification
             assert postgres_server.sql(encrypted) == expected
     for query, text in [
         (f"?sslrootcert={tmp_path}/other.crt", "certificate verify failed"),
-        ("?sslmode=verify-ca", "certificate verify failed"),
+        ("?sslmode=verify-full", "certificate verify failed"),
+        ("?sslmode=verify-ca", "needs a CA file"),
+        ("?sslmode=verify-ca&sslrootcert=system", "needs a CA file"),
+        ("?sslmode=require&sslrootcert=system", "needs a CA file"),
         (f"?sslrootcert={tmp_path}/missing.crt", "cannot load the TLS files"),
     ]:
         async with on(postgres_server.url("postgres", query)) as store:

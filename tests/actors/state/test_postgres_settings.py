@@ -172,12 +172,26 @@ def test_environment_variables_can_raise_but_never_lower_the_sslmode_of_a_postgr
     assert load(URL + query, **variables).parameters["sslmode"] == mode
 
 
-def test_pg_variables_cannot_redirect_a_url_to_another_database(caplog):
-    options = "-c search_path=app -c role=limited"
-    settings = load(URL, PGHOST="x", PGHOSTADDR="::1", PGPORT="1", PGDATABASE="x", PGOPTIONS=options)
+@pytest.mark.parametrize(
+    ("variable", "value", "query"),
+    [
+        ("PGHOSTADDR", "::1", "hostaddr=::1"),
+        ("PGPORT", "1", "port=1"),
+        ("PGDATABASE", "x", "dbname=x"),
+        ("PGOPTIONS", "-c search_path=app -c role=limited", "options=-csearch_path%3Dapp"),
+    ],
+)
+def test_pg_variable_that_would_redirect_a_url_is_refused_until_the_url_decides(variable, value, query):
+    name = query.partition("=")[0]
+    with pytest.raises(ConfigurationError, match=f"{variable} .* put {name} into the URL"):
+        load(URL, **{variable: value})
+    assert load(f"{URL}?{query}", **{variable: value}) == load(f"{URL}?{query}")
+
+
+def test_pg_variables_that_agree_with_a_url_are_accepted():
+    settings = load(URL, PGHOST="x", PGPORT="5432", PGDATABASE="orbit", PGOPTIONS="-c role=limited")
     assert (settings.hosts, settings.database) == ((Host("db", 5432),), "orbit")
-    assert settings.parameters["options"].strip() == "-c role=limited"
-    assert [text.split()[0] for text in caplog.messages] == ["hostaddr", "port", "dbname", "search_path"]
+    assert settings.parameters["options"] == "-c role=limited"
 
 
 def password_in(tmp_path, content, host="db", mode=0o600):

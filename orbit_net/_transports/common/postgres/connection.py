@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from pg8000.core import Context, CoreConnection  # type: ignore[import-untyped]
 from pg8000.exceptions import DatabaseError  # type: ignore[import-untyped]
 
-from orbit_net._transports.common.postgres.connection_string import raw
+from orbit_net._transports.common.postgres.connection_string import SESSION_VARIABLES, raw
 from orbit_net._transports.common.postgres.errors import describe
 from orbit_net._transports.common.postgres.scram import Scram
 from orbit_net._transports.common.postgres.sockets import (
@@ -65,7 +65,10 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
         self._method = "none"
         self._scram: Scram | None = None
         parameters = settings.parameters
-        options = parameters.get("options", "")
+        startup = {"client_encoding": b"UTF8"}
+        for name in ("options", *SESSION_VARIABLES):
+            if parameters.get(name, "").strip():
+                startup[name] = raw(parameters[name])
         application = parameters.get("application_name", parameters.get("fallback_application_name", "orbit_net"))
         try:
             with self._isolated():
@@ -75,7 +78,7 @@ class PostgresConnection(CoreConnection):  # type: ignore[misc]
                     sock=connected,
                     ssl_context=False,
                     application_name=raw(application),
-                    startup_params={"client_encoding": "UTF8"} | ({"options": raw(options)} if options.strip() else {}),
+                    startup_params=startup,
                 )
             # A server can skip authentication, or end SCRAM before it has proved that it knows the password.
             self._check_method()

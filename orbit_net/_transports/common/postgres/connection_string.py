@@ -86,6 +86,8 @@ PARAMETERS: Final = {
     # Not libpq's: Supabase marks the URLs of its pooler with them.
     **dict.fromkeys(("pgbouncer", "supa"), Parameter()),
 }
+SESSION_VARIABLES: Final = {"TimeZone": "PGTZ", "DateStyle": "PGDATESTYLE"}
+"""The server's settings that libpq takes from a variable. A connection string has no parameters for them."""
 _ALIASES: Final = {("ssl", "true"): "require", ("requiressl", "1"): "require", ("requiressl", "0"): "prefer"}
 """Other spellings of ``sslmode``."""
 

@@ -12,7 +12,14 @@ from pathlib import Path
 from string import whitespace
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from orbit_net._transports.common.postgres.connection_string import PARAMETERS, SSL_MODES, add, parse, unescape
+from orbit_net._transports.common.postgres.connection_string import (
+    PARAMETERS,
+    SESSION_VARIABLES,
+    SSL_MODES,
+    add,
+    parse,
+    unescape,
+)
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -58,7 +65,8 @@ class PostgresSettings:
         given, is_full_url = parse(text)
         defaults = _defaults(given, environment)
         if is_full_url and "service" not in given:
-            _protect_url(given, defaults)
+            _refuse_redirection(given, defaults)
+            _keep_tls(given, defaults)
         parameters = {name: value for name, value in (defaults | given).items() if value}
         if password:
             add(parameters, "password", password)
@@ -111,29 +119,38 @@ def _defaults(given: Mapping[str, str], environment: Mapping[str, str]) -> dict[
             add(found, name, value, source=variable)
     if environment.get("PGREQUIRESSL", "").startswith("1") and "sslmode" not in given:
         found.setdefault("sslmode", "require")
+    for name, variable in SESSION_VARIABLES.items():
+        value = environment.get(variable, "").rstrip("\r")
+        if value.lower() != "default":
+            found[name] = value
     return found
 
 
-def _protect_url(given: Mapping[str, str], defaults: dict[str, str]) -> None:
-    """Remove the defaults that would point ``postgresql://user@host`` at other data, or weaken its TLS.
+def _refuse_redirection(given: Mapping[str, str], defaults: Mapping[str, str]) -> None:
+    """Raise if a default would point ``postgresql://user@host`` at other data.
 
-    Version 0.2.0 read no variables. Applying these would move its nodes to an empty database when they are upgraded.
+    libpq applies such a default, and releases up to 0.12.0 did not. So either choice would be wrong for some nodes.
     """
-    before = dict(defaults)
-    for name, implied in (("hostaddr", given["host"]), ("port", "5432"), ("dbname", given["user"])):
-        if defaults.get(name, implied) != implied:
-            del defaults[name]
-    if "options" in defaults:
-        defaults["options"] = _SEARCH_PATH.sub("", defaults["options"])
+    implied = {"hostaddr": given["host"], "port": "5432", "dbname": given["user"]}
+    conflicts = [name for name, value in implied.items() if defaults.get(name, value) != value]
+    if _SEARCH_PATH.search(defaults.get("options", "")):
+        conflicts.append("options")
+    if conflicts:
+        name = conflicts[0]
+        setting = "a search_path" if name == "options" else f"another {name}"
+        raise ConfigurationError(
+            f"{PARAMETERS[name].variable} or the service in PGSERVICE sets {setting}, which the URL does not name: "
+            f"put {name} into the URL, or unset the variable"
+        )
+
+
+def _keep_tls(given: Mapping[str, str], defaults: dict[str, str]) -> None:
+    """Remove a default that would weaken the TLS of ``postgresql://user@host``."""
     if "sslmode" in defaults and SSL_MODES.index(defaults["sslmode"]) < SSL_MODES.index(_ssl_mode(given)):
         del defaults["sslmode"]
-    for name in before:
-        if defaults.get(name) != before[name]:
-            _log.warning(
-                "%s from the environment is not applied, because state.postgres is a URL with a user and a host: "
-                "to use it, put it into the URL",
-                "search_path" if name == "options" else name,
-            )
+        _log.warning(
+            "sslmode from the environment would weaken TLS, and is not applied: to use it, put it into the URL"
+        )
 
 
 def _ssl_mode(parameters: Mapping[str, str]) -> str:

@@ -132,6 +132,11 @@ def tls_context(parameters: Mapping[str, str]) -> ssl.SSLContext:
 
     mode = parameters["sslmode"]
     loading = ca = None if mode in ("allow", "prefer") else file("sslrootcert", "root.crt")
+    if mode == "verify-ca" and ca in (None, "system"):
+        raise Unusable(
+            "sslmode=verify-ca needs a CA file, since anybody can get a certificate from the system's roots: name the "
+            "file in sslrootcert, or set sslmode=verify-full"
+        )
 
     def password() -> str:
         nonlocal loading
