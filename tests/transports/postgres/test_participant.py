@@ -218,12 +218,12 @@ async def test_deferred_trigger_checks_the_rows_of_the_role_that_apply_has_set(s
 
 
 @each_driver
-async def test_deferred_trigger_may_write_rows_that_are_valid_only_together(site, driver):
-    site.sql(LEDGER)
-    site.login = "monday"
-    async with nodes(site.connector(driver), book) as [node]:
+async def test_deferred_trigger_may_write_rows_that_are_valid_only_together(direct, driver):
+    direct.sql(LEDGER)
+    direct.login = "monday"
+    async with nodes(direct.connector(driver), book) as [node]:
         await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
-        site.sql("""
+        direct.sql("""
             CREATE OR REPLACE FUNCTION post() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
                 INSERT INTO lines (booking, amount) VALUES (NEW.booking, NEW.amount);
                 RETURN NULL;
@@ -231,8 +231,8 @@ async def test_deferred_trigger_may_write_rows_that_are_valid_only_together(site
         """)
         with pytest.raises(TransactionAborted, match="23514"):
             await order(node, {BOB: ["SET LOCAL ROLE app", "invoices", [30]]})
-        await site.settled()
-    assert site.sql("SELECT count(*), sum(amount) FROM lines") == [[2, 0]]
+        await direct.settled()
+    assert direct.sql("SELECT count(*), sum(amount) FROM lines") == [[2, 0]]
 
 
 @each_driver
@@ -279,9 +279,9 @@ async def test_decisions_for_the_role_of_apply_do_not_each_cause_an_error_in_the
 
 
 @each_driver
-async def test_deferred_trigger_may_write_a_row_before_the_one_that_it_refers_to(site, driver):
-    site.sql(LEDGER)
-    site.sql("""
+async def test_deferred_trigger_may_write_a_row_before_the_one_that_it_refers_to(direct, driver):
+    direct.sql(LEDGER)
+    direct.sql("""
         CREATE TABLE bookings (id text PRIMARY KEY);
         CREATE TABLE notes (booking text REFERENCES bookings INITIALLY DEFERRED);
         GRANT ALL ON bookings, notes TO PUBLIC;
@@ -291,19 +291,19 @@ async def test_deferred_trigger_may_write_a_row_before_the_one_that_it_refers_to
             RETURN NULL;
         END $$
     """)
-    site.login = "monday"
-    async with nodes(site.connector(driver), book) as [node]:
+    direct.login = "monday"
+    async with nodes(direct.connector(driver), book) as [node]:
         await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
         with pytest.raises(TransactionAborted, match="23503"):
             await order(node, {BOB: ["SET LOCAL ROLE app", "invoices", [0]]})
-        await site.settled()
-    assert site.sql("SELECT count(*) FROM notes") == [[1]]
+        await direct.settled()
+    assert direct.sql("SELECT count(*) FROM notes") == [[1]]
 
 
 @each_driver
-async def test_trigger_on_a_row_that_a_deferred_trigger_writes_runs_after_that_trigger(site, driver):
-    site.sql(LEDGER)
-    site.sql("""
+async def test_trigger_on_a_row_that_a_deferred_trigger_writes_runs_after_that_trigger(direct, driver):
+    direct.sql(LEDGER)
+    direct.sql("""
         CREATE TABLE totals (booking text, amount bigint);
         GRANT ALL ON totals TO PUBLIC;
         CREATE OR REPLACE FUNCTION balanced() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -311,11 +311,11 @@ async def test_trigger_on_a_row_that_a_deferred_trigger_writes_runs_after_that_t
             RETURN NULL;
         END $$
     """)
-    site.login = "monday"
-    async with nodes(site.connector(driver), book) as [node]:
+    direct.login = "monday"
+    async with nodes(direct.connector(driver), book) as [node]:
         await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
-        await site.settled()
-    assert site.sql("SELECT amount FROM totals") == [[0], [0]]
+        await direct.settled()
+    assert direct.sql("SELECT amount FROM totals") == [[0], [0]]
 
 
 @each_driver
@@ -333,6 +333,61 @@ async def test_deferred_trigger_may_outlast_the_statement_timeout_as_in_a_commit
         await order(node, {ANN: ["SET LOCAL ROLE app", "invoices", [30]]})
         await site.settled()
     assert site.sql("SELECT amount FROM invoices") == [[30]]
+
+
+REVOKED = {
+    "nothing": "SELECT",
+    "track_counts": "ALTER ROLE monday IN DATABASE {} SET track_counts = off",
+    "plpgsql": "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC",
+    "pg_trigger": "REVOKE SELECT ON pg_trigger FROM PUBLIC",
+}
+RESTORED = "GRANT USAGE ON LANGUAGE plpgsql TO PUBLIC; GRANT SELECT ON pg_trigger TO PUBLIC"
+
+
+@pytest.mark.parametrize("revoked", REVOKED)
+@pytest.mark.parametrize("route", ["direct", "pooled"])
+async def test_deferred_trigger_runs_as_the_role_of_apply_or_the_vote_is_no(request, route, revoked):
+    def apply(cursor, operation):
+        book(cursor, operation)
+        if operation.target_actor == remedied:
+            cursor.execute("SET CONSTRAINTS ALL IMMEDIATE; RESET ROLE")
+
+    async def outcome(actor, role, table, amounts):
+        try:
+            await order(node, {actor: [role, table, amounts]})
+        except TransactionAborted as error:
+            return re.search("23514|cannot run as the role|$", str(error))[0]
+        return "committed"
+
+    site, remedied, role = request.getfixturevalue(route), account("remedied"), "SET LOCAL ROLE app"
+    site.sql(LEDGER)
+    site.sql("""
+        CREATE TABLE audit (who name DEFAULT current_user, id serial UNIQUE INITIALLY DEFERRED);
+        GRANT ALL ON audit, audit_id_seq TO PUBLIC;
+        CREATE OR REPLACE FUNCTION post() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO audit DEFAULT VALUES;
+            RETURN NULL;
+        END $$
+    """)
+    site.sql(REVOKED[revoked].format(site.name))
+    site.login = "monday"
+    await site.end_sessions()
+    [[version]] = site.sql("SHOW server_version_num")
+    is_limited = route == "pooled" and int(version) < 180_000
+    refused = "cannot run as the role"
+    try:
+        async with nodes(site.connector("string"), apply) as [node]:
+            is_blind = is_limited and revoked in ("plpgsql", "pg_trigger")
+            assert await outcome(ANN, role, "lines", [-30, 30]) == (refused if is_blind else "committed")
+            assert await outcome(BOB, role, "lines", [-30, 100]) == (refused if is_blind else "23514")
+            assert await outcome(ANN, role, "invoices", [30]) == (refused if is_limited else "committed")
+            assert await outcome(remedied, role, "invoices", [30]) == "committed"
+            assert site.sql("SELECT DISTINCT who::text FROM audit") == [["app"]]
+            assert await outcome(ANN, "", "invoices", [30]) == "committed"
+            await site.settled()
+    finally:
+        site.sql(f"{RESTORED}; ALTER ROLE monday IN DATABASE {site.name} RESET track_counts")
+        await site.end_sessions()
 
 
 # --- maintenance -------------------------------------------------------------------------------------
@@ -495,8 +550,8 @@ async def test_psycopg_commits_with_any_prepare_threshold_and_across_a_new_colum
 @pytest.mark.parametrize("driver", ["string", "pg8000"])
 @pytest.mark.parametrize(
     "statement",
-    [("SELECT %s::jsonb", [{"fee": Decimal(1)}]), ("SELECT %s::text", ["\ud83d"])],
-    ids=["decimal", "surrogate"],
+    [("SELECT %s::date", ["infinity"]), ("SELECT %s::json", ["1" * 5_000])],
+    ids=["infinity", "digits"],
 )
 async def test_error_of_pg8000_for_a_value_is_final_whether_apply_hides_or_translates_it(direct, driver, statement):
     def apply(cursor, operation):
@@ -504,7 +559,7 @@ async def test_error_of_pg8000_for_a_value_is_final_whether_apply_hides_or_trans
         try:
             if operation.operation_data:
                 cursor.execute(*statement)
-        except (TypeError, ValueError):
+        except (OrbitError, ValueError):
             if operation.operation_data == "translate":
                 raise TransactionRefused("invalid note") from None
 

@@ -31,10 +31,9 @@ class Condition(Enum):
 
 
 def examine(rows: Callable[[str], list[tuple[Any, ...]]], *, rolls_back: bool) -> Condition:
-    """Find a connection's condition in one round trip. ``rows`` runs statements on it."""
-    query = f"SELECT '{_ECHO}'"
+    """Find a connection's condition in one round trip. ``rows`` runs a query, after a ROLLBACK if ``rolls_back``."""
     try:
-        found = rows(f"ROLLBACK; {query}" if rolls_back else query)
+        found = rows(f"SELECT '{_ECHO}'")
     except Exception as error:  # noqa: BLE001 - of any driver
         if sqlstate(error) == FAILED_TRANSACTION and not rolls_back:
             return Condition.IN_STEP

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -25,6 +25,7 @@ from orbit_net._transports.common.postgres.errors import (
 )
 from orbit_net._transports.common.postgres.reuse import Condition, examine
 from orbit_net._transports.transactions.postgres.participant import SOCKET_TIMEOUT
+from orbit_net._transports.transactions.postgres.reset import watching
 from orbit_net._transports.transactions.postgres.session import Connection, Crowded, Outage
 from orbit_net.errors import ConfigurationError
 
@@ -46,8 +47,10 @@ class Replace(Outage):
 class Connections:
     """The idle connections of one participant. Thread-safe; the number of threads limits that of the connections."""
 
-    def __init__(self, connect: Callable[[], Any]) -> None:
+    def __init__(self, connect: Callable[[], Any], *, is_of_program: bool) -> None:
         self._connect = connect
+        self._is_of_program = is_of_program
+        """Whether ``connect`` is a program's function, which may change settings."""
         self._idle: dict[bool, deque[Connection]] = {False: deque(), True: deque()}
         """By whether they are for ``apply``. The last one is used first."""
         self._for_decisions: set[Connection] = set()
@@ -137,7 +140,7 @@ class Connections:
         code = sqlstate(error)
         condition = Condition.LOST if code.startswith(LOST) else connection.guard.condition
         if condition is Condition.IN_STEP:
-            condition = examine(connection.rows, rolls_back=True)
+            condition = examine(connection.rows_after_reset, rolls_back=True)
         if condition is not Condition.IN_STEP or isinstance(error, Replace):
             connection.is_reusable = False
         if condition is Condition.LOST:
@@ -157,15 +160,17 @@ class Connections:
                 raise Outage("the node has closed")
             if self._failure is not earlier:  # waiting threads would otherwise time out one after the other
                 raise type(self._failure)(self._failure.cause)
+            executed: list[str] = []
             try:
-                driver = self._connect()
+                with watching(executed) if is_for_apply and self._is_of_program else nullcontext():
+                    driver = self._connect()
             except Exception as error:  # noqa: BLE001 - of any driver
                 kind = Crowded if is_at_connection_limit(error) else Outage
                 self._failure = kind(cause_of(error))
                 raise kind(cause_of(error), is_permanent=is_permanent(error)) from None
             connection = Connection(driver, self._has_unsafe_pool)
             try:
-                connection.set_up(self._abandoned, is_for_apply=is_for_apply)
+                connection.set_up(self._abandoned, executed, is_for_apply=is_for_apply)
             except Exception as error:
                 connection.close()
                 if isinstance(error, (ConfigurationError, Outage)):

@@ -7,7 +7,7 @@ Repeated messages, and limits:
   queried after its ``timeout``.
 - A duplicate Prepare gets a YES, with the first result if it is still prepared. If this process does not have that
   result, it gets a retryable NO.
-- If ``apply`` catches pg8000's failure to convert a value, such as a ``Decimal`` in a dict, the vote is NO.
+- If ``apply`` catches a failure to read a value with pg8000, the vote is NO.
 - If the database allows fewer connections than the participant may use, one is kept for decisions. An order that gets
   none is retried.
 - An actor's advisory lock is held until the decision.
@@ -84,7 +84,7 @@ class Database:
         self.types: list[str] = []
         self._node_id = node_id
         self._settings = settings
-        self._connections = Connections(settings.connect)
+        self._connections = Connections(settings.connect, is_of_program=not settings.has_socket)
         # A prepare may wait for a lock that only a decision releases, so the two share no thread and no connection.
         self._preparing = ThreadPool("orbit_net apply", settings.connections)
         self._deciding = ThreadPool("orbit_net decisions", _DECIDING)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -22,10 +23,28 @@ _OUT_OF_STEP: Final = (
 )
 _STATEMENTS: Final = frozenset({"callproc", "copy", "executemany", "stream"})
 """The methods of a cursor that send a statement, apart from ``execute``."""
+_ENDING_WORD: Final = re.compile("rollback|abort|commit", re.IGNORECASE)
+_NOT_CODE: Final = re.compile(
+    r"""--[^\n]*|/\*.*?\*/|\bE'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(?<![\w$])(\$(?!\d)\w*\$).*?\1""",
+    re.IGNORECASE | re.DOTALL,
+)
+"""Comments, strings and quoted names."""
+_ENDING: Final = re.compile(
+    r"(?:^|;)\s*(?:rollback|abort|commit)\b(?!\s+(?:(?:work|transaction)\s+)?to\b)", re.IGNORECASE
+)
 
 
 class Misuse(ConfigurationError):
     """``apply`` has broken a rule. The text has no data, so the coordinator may get it."""
+
+
+def _ends_transaction(statements: Any) -> bool:
+    """Return whether a text has a statement that ends the transaction. The server would go on with the next one."""
+    if isinstance(statements, bytes):
+        statements = statements.decode(errors="replace")
+    if not isinstance(statements, str) or not _ENDING_WORD.search(statements):
+        return False
+    return bool(_ENDING.search(_NOT_CODE.sub(" ", statements)))
 
 
 class Guard:
@@ -36,6 +55,7 @@ class Guard:
     like an outage.
 
     Attributes:
+        misuse: The rule that the current ``apply`` has tried to break, if any. It may have caught the error.
         condition: The connection's condition after the last error of ``apply`` that pg8000 has raised by itself.
     """
 
@@ -43,7 +63,8 @@ class Guard:
         if isinstance(getattr(driver.cursor, "__self__", None), Guard):
             raise ConfigurationError("connect() returned a connection that is in use: it must open a new one each time")
         self.driver = driver
-        self.is_applying = self.was_closed = False
+        self.is_applying = False
+        self.misuse = ""
         self.condition = Condition.IN_STEP
         self._plain_cursor: Callable[..., Any] = driver.cursor
         self._plain_close: Callable[[], None] = driver.close
@@ -57,7 +78,7 @@ class Guard:
 
     def _close(self) -> None:
         if self.is_applying:
-            self.was_closed = True  # no error yet: SQLAlchemy closes a connection that has failed
+            self.misuse = CLOSED  # no error yet: SQLAlchemy closes a connection that has failed
         else:
             self._plain_close()
 
@@ -75,15 +96,21 @@ class Guard:
         """Raise :class:`Misuse` unless the transaction of ``apply`` is open."""
         if not self.is_applying:
             raise Misuse("the cursor of apply() was used after that function had returned")
-        if self.was_closed:
-            raise Misuse(CLOSED)
+        if self.misuse:
+            raise Misuse(self.misuse)
         if self.condition is not Condition.IN_STEP:
             raise Misuse(_OUT_OF_STEP)
         if has_ended(self.driver):
             raise Misuse(ENDED)
 
+    def _text_of(self, statement: Any) -> Any:
+        """Return the text of a statement that psycopg composes, and anything else as it is."""
+        return statement.as_string(self.driver) if hasattr(statement, "as_string") else statement
+
     def send(self, method: Callable[..., Any], *args: Any, **options: Any) -> Any:
         """Call a method of the driver that sends a statement, after :meth:`check`."""
+        if args and _ends_transaction(self._text_of(args[0])):
+            self.misuse = ENDED
         self.check()
         try:
             return method(*args, **options)

@@ -5,22 +5,16 @@
 - **Guards.** A COMMIT in ``apply`` evaluates a cursor ``WITH HOLD``, and so fails. Closing that cursor fails if the
   transaction has failed or ended, where PREPARE TRANSACTION alone would report no error. :mod:`.guard` stops the
   statements that follow a ROLLBACK.
-- **Roles.** The transaction is prepared as the connection's role, so that any process can finish it. But preparing
-  fires the deferred triggers, which before PostgreSQL 18 run as the role that is current then. So in a database that
-  has such triggers, a direct connection prepares as the role of ``apply``, exactly as a COMMIT would. No connection of
-  a pooler could finish that transaction, so there the triggers are fired first. That also ends the deferral for the
-  rows that they write. So it counts only if they write to no table with deferrable constraints. Otherwise it is
-  undone, and they run as the connection's role.
+- **Sessions.** :mod:`.triggers` chooses the role that prepares, and :mod:`.reset` undoes the rest of what ``apply``
+  has done to the session.
 - **Timeouts.** A ``statement_timeout`` ends a wait for a lock with the same error as a slow statement. So the wait for
   the actor ends just before it. ``apply`` may raise that timeout, so its own waits are not shortened at first. After a
   cancelled statement it runs once more, with waits that end in time to show a conflict.
 - **Duplicates.** The result of ``apply`` cannot be read while it is prepared, but locks can: they show whether the
   result that this process has in memory is the right one.
 
-Behind a pooler and before PostgreSQL 18, deferred triggers that write to a table with deferrable constraints run twice.
-The first run is rolled back, which can leave gaps in a sequence. They also run as the login if ``track_counts`` is off.
-Without a pooler, each vote that has set a role scans ``pg_trigger``. With a synchronous standby, each decision costs a
-further write unless ``synchronous_commit`` is on and ``client_min_messages`` is ``warning`` or below.
+With a synchronous standby, each decision costs a further write unless ``synchronous_commit`` is on and
+``client_min_messages`` is ``warning`` or below.
 """
 
 from __future__ import annotations
@@ -35,14 +29,18 @@ from orbit_net._transports.common.postgres import read_only, standby
 from orbit_net._transports.common.postgres.drivers import has_ended
 from orbit_net._transports.common.postgres.errors import (
     CANCELLED,
+    CONSTRAINT,
     FAILED_TRANSACTION,
     LOCK_NOT_AVAILABLE,
+    LOST,
     NOT_SUPPORTED,
     READ_ONLY,
+    cause_of,
     routine_of,
     sqlstate,
 )
 from orbit_net._transports.transactions.core.messages import TransactionVote
+from orbit_net._transports.transactions.postgres import triggers
 from orbit_net._transports.transactions.postgres.connections import Replace
 from orbit_net._transports.transactions.postgres.decisions import state, wait_for_standby
 from orbit_net._transports.transactions.postgres.format import result_lock
@@ -59,26 +57,6 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.postgres.session import Connection
 
 _GUARD: Final = "DECLARE orbit_guard CURSOR WITH HOLD FOR SELECT current_setting('apply() must not commit')"
-_HAS_TRIGGERS: Final = "EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgdeferrable AND NOT tgisinternal)"
-"""Leaves out the triggers of foreign keys, which always run as the owner of their table."""
-_DEFERRABLE_WRITES: Final = (
-    "(SELECT sum(pg_stat_get_xact_tuples_inserted(tgrelid) + pg_stat_get_xact_tuples_updated(tgrelid) "
-    "+ pg_stat_get_xact_tuples_deleted(tgrelid)) FROM pg_catalog.pg_trigger WHERE tgdeferrable)"
-)
-"""A counter that grows with each write to a table with deferrable constraints, also if that is rolled back."""
-_RESTORE_ROLE: Final = (
-    "DO {quote} DECLARE r text := current_user; BEGIN SET ROLE {role}; "
-    f"IF r <> {{literal}} THEN IF {_HAS_TRIGGERS} THEN EXECUTE 'SET LOCAL ROLE ' || quote_ident(r); "
-    "END IF; END IF; END {quote}"
-)
-_RESTORE_ROLE_IN_POOLER: Final = (
-    "SET LOCAL statement_timeout = 0; "  # it does not apply to the triggers of a COMMIT either
-    f"DO {{quote}} DECLARE n numeric; BEGIN IF current_user <> {{literal}} THEN IF {_HAS_TRIGGERS} THEN "
-    f"n := {_DEFERRABLE_WRITES}; "
-    f"BEGIN SET CONSTRAINTS ALL IMMEDIATE; IF n <> {_DEFERRABLE_WRITES} THEN RAISE 'undo'; END IF; "
-    f"EXCEPTION WHEN OTHERS THEN IF n = {_DEFERRABLE_WRITES} THEN RAISE; END IF; END; "
-    "END IF; END IF; END {quote}; SET ROLE {role}"
-)
 
 CONFLICTS: Final = {
     "40001": "a serialization failure",
@@ -161,7 +139,7 @@ class Preparation:
                 raise
             self._was_cancelled |= may_have_waited
         connection.runs_program = False
-        connection.execute("ROLLBACK")
+        connection.rows_after_reset("SELECT 1")
         return self._attempt(settings, waiters, connection)
 
     def _attempt(self, settings: Settings, waiters: Semaphore, connection: Connection) -> TransactionVote | None:
@@ -230,7 +208,8 @@ class Preparation:
         is_fenced = connection.fence_check
         is_unsafe = "false" if connection.is_direct else standby.IS_UNSAFE
         opening = (
-            f"{begin}; SET LOCAL idle_in_transaction_session_timeout = {ceil(idle * 1_000)}; {_GUARD}; "
+            f"{begin}; SET LOCAL idle_in_transaction_session_timeout = {ceil(idle * 1_000)}; "
+            f"{connection.before_apply}{_GUARD}; "
             f"INSERT INTO {connection.table} (name) SELECT '{self.name}' {take} RETURNING {is_fenced}, {is_unsafe}"
         )
         return f"{opening}; {_limit(row_wait)}" if actor_wait < row_wait else opening
@@ -238,7 +217,7 @@ class Preparation:
     def _apply(self, settings: Settings, connection: Connection) -> str | None:
         """Call ``apply`` for each operation, and return the last result as JSON."""
         guard, last = connection.guard, None
-        guard.is_applying, guard.was_closed = True, False
+        guard.is_applying, guard.misuse = True, ""
         operations = map(_unchanged, self.operations) if self._has_applied else self.operations
         self._has_applied = True
         try:
@@ -263,16 +242,27 @@ class Preparation:
             raise TransactionRefused("the Prepare was cancelled")
         self.is_known, self.known_result = True, result  # if the response is lost, this runs on another connection
         try:
-            is_confirmed = connection.execute_confirmed(self._closing(connection, result))
+            is_confirmed = connection.execute_with_reset(self._closing(connection, result))
         except Exception as error:
             if sqlstate(error) == NOT_SUPPORTED and routine_of(error).startswith("pgfdw"):
                 raise Misuse(_FOREIGN) from None
             if sqlstate(error) in _NOT_PREPARABLE:
                 raise Misuse(_NOT_PREPARABLE[sqlstate(error)]) from None
+            if triggers.is_wrong_role(error):
+                raise Misuse(triggers.WRONG_ROLE) from None
+            if self._has_only_reset_failed(connection, error):
+                raise Replace(cause_of(error)) from None
             raise
         if not is_confirmed:
             connection.runs_program = False
             wait_for_standby(connection)
+
+    def _has_only_reset_failed(self, connection: Connection, error: Exception) -> bool:
+        """Return whether the transaction is prepared in spite of an error, so that a NO would leave its locks."""
+        code = sqlstate(error)
+        if not code or code.startswith((*LOST, CONSTRAINT)) or not has_ended(connection.guard.driver):
+            return False
+        return state(connection, self.name) is not None
 
     def _closing(self, connection: Connection, result: str | None) -> str:
         """Return the statements after ``apply``, which may have changed the role and any setting."""
@@ -280,13 +270,8 @@ class Preparation:
         if result is not None:
             any_result, this_result = result_lock(self.name), result_lock(self.name, result)
             marks = f"SELECT pg_advisory_xact_lock({any_result}), pg_advisory_xact_lock({this_result}); "
-        # Not SET LOCAL: a role that apply() has set for the session would return, and fail the next Prepare.
-        restore = f"SET ROLE {connection.role}"
-        if connection.role_literal:
-            template = _RESTORE_ROLE if connection.is_direct else _RESTORE_ROLE_IN_POOLER
-            quote = f"${'o' * len(connection.role)}$"  # too long to occur in the role's name
-            restore = template.format(literal=connection.role_literal, role=connection.role, quote=quote)
-        return f"CLOSE orbit_guard; {restore}; {connection.synchronous}; {marks}PREPARE TRANSACTION '{self.name}'"
+        prepare = f"PREPARE TRANSACTION '{self.name}'"
+        return f"CLOSE orbit_guard; {connection.before_prepare}{connection.synchronous}; {marks}{prepare}"
 
     def _repeated_vote(self, connection: Connection) -> TransactionVote | None:
         """Return the vote for a duplicate, or None if this Prepare is not one."""

@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._transports.common.postgres import backends, drivers, read_only, row_security, standby
 from orbit_net._transports.common.postgres.errors import NOT_PERMITTED, cause_of, sqlstate
 from orbit_net._transports.transactions.core.refusals import DatabaseDown
+from orbit_net._transports.transactions.postgres import reset, triggers
 from orbit_net._transports.transactions.postgres.format import CREATE, FORMAT, TABLE_LOCK
 from orbit_net._transports.transactions.postgres.guard import Guard
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from threading import Event
 
 _CHECK: Final = f"""
@@ -27,13 +29,6 @@ _FIND_TABLE: Final = """
             AND has_table_privilege(oid, 'DELETE') AS is_permitted
     FROM pg_class WHERE oid = to_regclass('orbit_commits')
 """
-_TRIGGERS_NEED_ROLE: Final = """
-    SELECT quote_literal(current_user) WHERE current_setting('server_version_num')::int < 180000
-        AND CASE WHEN to_regproc('plpgsql_inline_handler') IS NOT NULL
-            THEN has_language_privilege('public', 'plpgsql', 'USAGE') END
-        AND has_table_privilege('public', 'pg_catalog.pg_trigger', 'SELECT')
-"""
-"""Has a row if a deferred trigger runs as the role that is current when it fires, and any role may look for one."""
 _NOT_CREATED: Final = (NOT_PERMITTED, "3F000")
 """SQLSTATE codes: no privilege, and no schema in the search path."""
 
@@ -57,7 +52,8 @@ class Connection:
     Attributes:
         table: The qualified name of ``orbit_commits``, since ``apply`` may change the search path.
         role: The quoted name of the role. Only the role that has prepared a transaction can finish it.
-        role_literal: That name as a string, if the role that is current at the end matters to deferred triggers.
+        before_apply: The statements that the driver needs in each transaction, each with its semicolon.
+        before_prepare: The same for those that precede PREPARE TRANSACTION.
         isolation: The level that a transaction of the program would have on this connection.
         statement_timeout: That setting in seconds, or 0.
         synchronous: The statements that make the current transaction wait for the standby.
@@ -83,16 +79,19 @@ class Connection:
         self.guard = Guard(driver)
         self.tag = backends.new_tag()
         self.has_unsafe_pool = has_unsafe_pool
-        self.table = self.role = self.role_literal = self.isolation = self.synchronous = self.fence_check = ""
-        self.find_hidden = ""
+        self.table = self.role = self.isolation = self.synchronous = self.fence_check = ""
+        self.find_hidden = self.before_apply = self.before_prepare = self._reset = ""
         self.statement_timeout = 0.0
         self.is_direct = self.was_denied = self.runs_program = False
         self.is_reusable = self.may_list_locks = True
         self._cursor = self.guard.own_cursor()
         self._notices: standby.Notices
 
-    def set_up(self, abandoned: backends.Abandoned, *, is_for_apply: bool) -> None:
-        """Check the database, and create the table. Raises :class:`ConfigurationError` if a retry cannot help."""
+    def set_up(self, abandoned: backends.Abandoned, executed: Sequence[str], *, is_for_apply: bool) -> None:
+        """Check the database, and create the table. Raises :class:`ConfigurationError` if a retry cannot help.
+
+        ``executed`` has the statements that ``connect()`` has run.
+        """
         driver = self.guard.driver
         if getattr(driver, "prepare_threshold", None) == 0:
             driver.prepare_threshold = 1  # only after one run does psycopg know that it cannot prepare a text
@@ -113,13 +112,26 @@ class Connection:
             raise Outage(read_only.FENCED)
         self.table = self._find_table(is_fenced=is_fenced)
         if is_for_apply:
-            counts = "" if self.is_direct else " AND current_setting('track_counts')::bool"  # of the triggers' writes
-            [(self.role_literal,)] = self.rows(_TRIGGERS_NEED_ROLE + counts) or [("",)]
-        if is_for_apply and self.is_direct:
-            # This also stops a write that is sent in one text with a ROLLBACK.
-            self.execute("SET default_transaction_read_only = on")
+            self._set_up_for_apply(executed)
         elif self.is_direct:
             self.execute(standby.overrides(level, "SESSION"))  # COMMIT PREPARED can follow no SET LOCAL
+
+    def _set_up_for_apply(self, executed: Sequence[str]) -> None:
+        driver = self.guard.driver
+        if not drivers.is_psycopg(driver):
+            from orbit_net._transports.transactions.postgres import binding, reading  # noqa: PLC0415 - need pg8000
+
+            reading.install(driver)
+            binding.install(driver)
+            self.before_apply = "SET LOCAL DateStyle = ISO; "  # this keeps the order of day and month for input
+        self.before_prepare = triggers.before_prepare(self.rows, self.role, is_direct=self.is_direct)
+        # This also stops a write that follows a ROLLBACK which the guard has not seen.
+        always = {"default_transaction_read_only": "on"} if self.is_direct else {}
+        self._reset = reset.statements(self.rows, executed, always)
+        if not self.is_direct and reset.UNLOCK in self._reset:
+            # If PREPARE TRANSACTION fails, the pooler passes the session on without a reset.
+            self.before_prepare += f"{reset.UNLOCK}; "
+        self.execute(self._reset)
 
     def _check_server(self) -> str:
         """Check that the server can prepare and commit, and return the value of ``synchronous_commit`` to use."""
@@ -180,6 +192,24 @@ class Connection:
         self._notices.clear()
         self._cursor.execute(backends.commented(statements, self.tag))
         return not standby.was_cancelled(self._notices)
+
+    def execute_with_reset(self, statements: str) -> bool:
+        """Like :meth:`execute_confirmed`, and reset the session in the same round trip."""
+        driver = self.guard.driver
+        threshold = getattr(driver, "prepare_threshold", None)
+        if threshold is None:
+            return self.execute_confirmed(f"{statements}; {self._reset}")
+        driver.prepare_threshold = None  # psycopg need not count this text, nor react to its DISCARD
+        try:
+            return self.execute_confirmed(f"{statements}; {self._reset}")
+        finally:
+            driver.prepare_threshold = threshold
+
+    def rows_after_reset(self, query: str) -> list[tuple[Any, ...]]:
+        """Roll back, reset the session, and return the last row of a query, all in one round trip."""
+        statements = f"{self._reset}; {query}" if self._reset else query
+        # In a failed transaction, pg8000 accepts only a text whose first word is ROLLBACK.
+        return drivers.rows_of(self._cursor, f"ROLLBACK; {backends.commented(statements, self.tag)}")[-1:]
 
     def rows(self, statements: str) -> list[tuple[Any, ...]]:
         """Run statements without parameters in one round trip, and return the rows of all. One must be a query."""

@@ -106,7 +106,7 @@ LATER_WRITES = {
 }
 
 
-def misuses(driver, *, is_direct):
+def misuses(driver):
     """Yield the name of each misuse, its steps, and the cause that the caller must get."""
     writes = LATER_WRITES | ({"transaction()": write_in_a_transaction_block} if driver == "psycopg" else {})
     for name, (ending, cause) in ENDINGS.items():
@@ -117,8 +117,8 @@ def misuses(driver, *, is_direct):
     yield "with block", [leave_a_with_block], f"must not close its connection|{ENDED}"
     yield "NOTIFY", [statement("NOTIFY orders")], "cannot prepare a transaction that uses NOTIFY"
     yield "temporary table", [statement("CREATE TEMPORARY TABLE scratch ()")], "a temporary table"
-    if is_direct:
-        yield "write in the text of a ROLLBACK", [statement(f"ROLLBACK; {WRITE}")], ENDED
+    for ending in ("ROLLBACK", "SELECT ';'; /* ' */ abort", "ROLLBACK AND CHAIN", "CLOSE ALL; COMMIT"):
+        yield f"write in the text of {ending}", [hidden(statement(f"{ending}; {WRITE}; COMMIT"))], ENDED
 
 
 @pytest.mark.private_names
@@ -132,7 +132,7 @@ async def test_apply_that_breaks_a_rule_changes_nothing_and_reports_the_cause(ba
         for step in steps:
             step(cursor)
 
-    cases = list(misuses(driver, is_direct=is_direct))
+    cases = list(misuses(driver))
     async with nodes(bank.connector(driver, port=None if is_direct else pooler), apply, connections=1) as [node]:
         for name, steps[:], cause in cases:
             try:
@@ -229,6 +229,16 @@ async def test_error_that_is_caught_in_a_savepoint_does_not_stop_the_commit(bank
     async with nodes(bank.connector(driver), apply) as [node]:
         await order(node, {ANN: 1})
         assert await bank.balances() == {"ann": 101, "bob": 100}
+
+
+@one_loop
+async def test_rollback_in_a_string_or_a_comment_is_no_misuse(bank):
+    def apply(cursor, operation):
+        cursor.execute("SELECT 'a; rollback', E'\\'; commit', $x$; abort$x$ AS \"; commit\" -- ; rollback")
+        return cursor.fetchone()
+
+    async with nodes(bank.url, apply) as [node]:
+        assert json.loads((await order(node, {ANN: 0})).states[ANN]) == ["a; rollback", "'; commit", "; abort"]
 
 
 @pytest.mark.parametrize(
