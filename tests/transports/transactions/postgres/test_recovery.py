@@ -18,14 +18,12 @@ from orbit_net.transactions import (
     Abort,
     Commit,
     PostgresParticipant,
-    TransactionId,
     TransactionVote,
     VoteKind,
 )
 from support.etcd_server import free_ports
 from support.postgres_bank import (
     ANN,
-    BANK,
     BOB,
     DRIVERS,
     PREPARED,
@@ -154,8 +152,11 @@ async def test_connections_that_the_server_has_closed_while_idle_fail_no_order(b
 
 async def test_restarted_node_rolls_back_its_own_orphans_while_another_database_is_down(bank, tmp_path, free_tcp_port):
     async with nodes(bank.url, directory=tmp_path) as [node]:
-        last = (await order(node, {VISITS: 1})).id
-    orphan = TransactionId.generate(BANK, log_id=last.log_id, number=last.number + 1)
+        await order(node, {VISITS: 1})
+        with pytest.raises(TransactionAborted):
+            async with node.coordinator.transaction() as aborted:
+                await aborted.add_operation(ANN, "change", -1_000)
+    orphan = aborted.id
     bank.sql(f"BEGIN; UPDATE accounts SET amount = 0; PREPARE TRANSACTION '{orphan.to_name(ANN)}'")
     foreign = ["of another program", orphan.to_name(VISITS).replace("Counter", "Other")]
     for name in foreign:
