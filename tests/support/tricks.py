@@ -9,6 +9,7 @@ Each private name also needs a probe in ``tests/base/test_private_attributes.py`
 """
 
 FRAMES = {
+    "_transports/transactions/postgres/reset.py": "collects the statements that a program's connect() executes",
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
     "_actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
@@ -26,6 +27,7 @@ PATCHES = {
 """Changes to a class or a module that belongs to another library or to the program."""
 
 INSTANCE_PATCHES = {
+    "_transports/transactions/postgres/binding.py": "replaces execute_unnamed on its own connections of pg8000",
     "_transports/transactions/postgres/guard.py": "replaces cursor, transaction and close on its own connections",
 }
 """Changes to a single object of another library. The probe is ``transports/transactions/postgres/test_apply.py``."""
@@ -34,6 +36,7 @@ SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {
+    "_transports/transactions/postgres/reset.py": "recognises a driver's execute by its name",
     "_actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
     "_actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
     "_actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
@@ -144,6 +147,7 @@ REQUIRED = {
     # The packages in BOUNDED.
     "_actors/keyspace/watch_stream.py": {"_unknown_fields"},
     "_transports/common/postgres/connection.py": {"CoreConnection", "_sock"},
+    "_transports/transactions/postgres/binding.py": {"_sock"},
     "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},
     "_rpc/codec/runtime.py": {"_unknown_fields"},
     "_rpc/http2/hpack.py": {"dynamic_entries", "table_size_changes"},
