@@ -9,7 +9,6 @@ Each private name also needs a probe in ``tests/base/test_private_attributes.py`
 """
 
 FRAMES = {
-    "_transports/transactions/postgres/reset.py": "collects the statements that a program's connect() executes",
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
     "_actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
@@ -36,7 +35,6 @@ SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {
-    "_transports/transactions/postgres/reset.py": "recognises a driver's execute by its name",
     "_actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
     "_actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
     "_actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_net._transports.common.postgres.backends import Abandoned
+from orbit_net._transports.common.postgres.drivers import announced_pid
 from orbit_net._transports.common.postgres.errors import (
     CANCELLED,
     LOCK_NOT_AVAILABLE,
@@ -25,12 +26,14 @@ from orbit_net._transports.common.postgres.errors import (
 )
 from orbit_net._transports.common.postgres.reuse import Condition, examine
 from orbit_net._transports.transactions.postgres.participant import SOCKET_TIMEOUT
-from orbit_net._transports.transactions.postgres.reset import watching
+from orbit_net._transports.transactions.postgres.reset import refuse_unnamed
 from orbit_net._transports.transactions.postgres.session import Connection, Crowded, Outage
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from orbit_net._transports.transactions.postgres.participant import Settings
 
 Result = TypeVar("Result")
 
@@ -47,10 +50,10 @@ class Replace(Outage):
 class Connections:
     """The idle connections of one participant. Thread-safe; the number of threads limits that of the connections."""
 
-    def __init__(self, connect: Callable[[], Any], *, is_of_program: bool) -> None:
-        self._connect = connect
-        self._is_of_program = is_of_program
-        """Whether ``connect`` is a program's function, which may change settings."""
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._are_settings_known = settings.has_socket or settings.custom_settings is not None
+        """Whether a reset is known to keep all that ``connect()`` sets."""
         self._idle: dict[bool, deque[Connection]] = {False: deque(), True: deque()}
         """By whether they are for ``apply``. The last one is used first."""
         self._for_decisions: set[Connection] = set()
@@ -79,6 +82,21 @@ class Connections:
                 return self._use(connection, idle, step)
         return self._use(self._open_for_apply() if is_for_apply else self._open_for_decision(), idle, step)
 
+    def check(self) -> None:
+        """Open the first connection for decisions. Raises :class:`ConfigurationError` or :class:`Outage`."""
+        self.run(lambda connection: None)
+        self._check_settings()
+
+    def _check_settings(self) -> None:
+        if self._are_settings_known:
+            return
+        fresh = Connection(self._connect(), self._has_unsafe_pool)
+        try:
+            self.run(lambda connection: refuse_unnamed(connection.rows, announced_pid(fresh.guard.driver)))
+        finally:
+            fresh.close()
+        self._are_settings_known = True
+
     def _reserve(self, earlier: Outage) -> None:
         """Open the first connection for decisions, and leave it idle. Of several threads, only one does that."""
         with self._reserving:
@@ -90,6 +108,7 @@ class Connections:
         if not self._for_decisions:
             self._reserve(earlier)
         try:
+            self._check_settings()
             return self._open(earlier, is_for_apply=True)
         except Outage:
             with self._released, suppress(IndexError):
@@ -160,17 +179,9 @@ class Connections:
                 raise Outage("the node has closed")
             if self._failure is not earlier:  # waiting threads would otherwise time out one after the other
                 raise type(self._failure)(self._failure.cause)
-            executed: list[str] = []
+            connection = Connection(self._connect(), self._has_unsafe_pool)
             try:
-                with watching(executed) if is_for_apply and self._is_of_program else nullcontext():
-                    driver = self._connect()
-            except Exception as error:  # noqa: BLE001 - of any driver
-                kind = Crowded if is_at_connection_limit(error) else Outage
-                self._failure = kind(cause_of(error))
-                raise kind(cause_of(error), is_permanent=is_permanent(error)) from None
-            connection = Connection(driver, self._has_unsafe_pool)
-            try:
-                connection.set_up(self._abandoned, executed, is_for_apply=is_for_apply)
+                connection.set_up(self._abandoned, self._settings.custom_settings, is_for_apply=is_for_apply)
             except Exception as error:
                 connection.close()
                 if isinstance(error, (ConfigurationError, Outage)):
@@ -179,6 +190,14 @@ class Connections:
             if not is_for_apply:
                 self._for_decisions.add(connection)
             return connection
+
+    def _connect(self) -> Any:
+        try:
+            return self._settings.connect()
+        except Exception as error:  # noqa: BLE001 - of any driver
+            kind = Crowded if is_at_connection_limit(error) else Outage
+            self._failure = kind(cause_of(error))
+            raise kind(cause_of(error), is_permanent=is_permanent(error)) from None
 
     def _discard(self, connection: Connection) -> None:
         self._for_decisions.discard(connection)

@@ -84,7 +84,7 @@ class Database:
         self.types: list[str] = []
         self._node_id = node_id
         self._settings = settings
-        self._connections = Connections(settings.connect, is_of_program=not settings.has_socket)
+        self._connections = Connections(settings)
         # A prepare may wait for a lock that only a decision releases, so the two share no thread and no connection.
         self._preparing = ThreadPool("orbit_net apply", settings.connections)
         self._deciding = ThreadPool("orbit_net decisions", _DECIDING)
@@ -100,7 +100,7 @@ class Database:
     async def check(self) -> None:
         """Connect once. Raises :class:`ConfigurationError` if the database responds, but cannot be used."""
         try:
-            await self._deciding.run(partial(self._connections.run, lambda connection: None))
+            await self._deciding.run(self._connections.check)
         except Outage as outage:
             if outage.is_permanent:
                 raise ConfigurationError(f"cannot connect to the database of {self}: {outage.cause}") from None

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.contracts import plain
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import duration, invalid_argument, whole
+from orbit_net._base.validation import duration, invalid_argument, several, whole
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from datetime import timedelta
 
     from orbit_net._transports.common.postgres.dbapi import DbApiConnector
@@ -22,6 +23,7 @@ SOCKET_TIMEOUT: Final = 30.0
 """Seconds for connecting by a string, and at least for each response: the default time for a vote."""
 _MAX_LOCK_TIMEOUT: Final = 2_000_000.0
 """Seconds. PostgreSQL has its timeouts as milliseconds in 31 bits."""
+_CUSTOM_NAME: Final = re.compile(r"[\w$]+(\.[\w$]+)+")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -35,6 +37,7 @@ class Settings:
     apply: Callable[[Any, TransactionOperation], object]
     connections: int
     lock_timeout: float
+    custom_settings: tuple[str, ...] | None = None
     has_socket: bool = False
     follow_failover: Callable[[], None] | None = None
 
@@ -56,6 +59,8 @@ class PostgresParticipant:
             result other than None reaches the caller as JSON, in ``transaction.states``.
         connections: Maximum concurrent calls of ``apply``. Decisions have up to four more connections.
         lock_timeout: Limit for each wait for an actor or a row, in seconds. The abort is retryable.
+        custom_settings: The names of the custom settings that a function ``connect`` makes, such as ``app.region``.
+            They are made again after each transaction. Required, but may be empty, if that function runs statements.
 
     Example::
 
@@ -73,6 +78,7 @@ class PostgresParticipant:
         *,
         connections: int = 10,
         lock_timeout: float | timedelta = 2.0,
+        custom_settings: Iterable[str] | None = None,
     ) -> None:
         follow_failover = None
         if isinstance(connect, str):
@@ -89,7 +95,10 @@ class PostgresParticipant:
         plain("apply", apply)
         whole("connections", connections, 1)
         seconds = min(duration("lock_timeout", lock_timeout), _MAX_LOCK_TIMEOUT)
-        self._settings = Settings(opener, apply, connections, seconds, isinstance(connect, str), follow_failover)
+        custom = None if custom_settings is None else _custom_names(custom_settings)
+        self._settings = Settings(
+            opener, apply, connections, seconds, custom, isinstance(connect, str), follow_failover
+        )
 
     def __repr__(self) -> str:
         return f"<PostgresParticipant with {self._settings.connections} connections>"
@@ -98,6 +107,13 @@ class PostgresParticipant:
 def settings_of(participant: PostgresParticipant) -> Settings:
     """Return a participant's arguments."""
     return participant._settings  # noqa: SLF001 - of this module
+
+
+def _custom_names(given: Iterable[str]) -> tuple[str, ...]:
+    names = tuple(several(given))
+    if not all(isinstance(name, str) and _CUSTOM_NAME.fullmatch(name) for name in names):
+        raise invalid_argument("custom_settings", given, "a list of names with a dot, such as ['app.region']")
+    return names
 
 
 def _connector(text: str) -> DbApiConnector:

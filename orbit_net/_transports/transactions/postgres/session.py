@@ -87,11 +87,10 @@ class Connection:
         self._cursor = self.guard.own_cursor()
         self._notices: standby.Notices
 
-    def set_up(self, abandoned: backends.Abandoned, executed: Sequence[str], *, is_for_apply: bool) -> None:
-        """Check the database, and create the table. Raises :class:`ConfigurationError` if a retry cannot help.
-
-        ``executed`` has the statements that ``connect()`` has run.
-        """
+    def set_up(
+        self, abandoned: backends.Abandoned, custom_settings: Sequence[str] | None, *, is_for_apply: bool
+    ) -> None:
+        """Check the database, and create the table. Raises :class:`ConfigurationError` if a retry cannot help."""
         driver = self.guard.driver
         if getattr(driver, "prepare_threshold", None) == 0:
             driver.prepare_threshold = 1  # only after one run does psycopg know that it cannot prepare a text
@@ -112,11 +111,11 @@ class Connection:
             raise Outage(read_only.FENCED)
         self.table = self._find_table(is_fenced=is_fenced)
         if is_for_apply:
-            self._set_up_for_apply(executed)
+            self._set_up_for_apply(custom_settings)
         elif self.is_direct:
             self.execute(standby.overrides(level, "SESSION"))  # COMMIT PREPARED can follow no SET LOCAL
 
-    def _set_up_for_apply(self, executed: Sequence[str]) -> None:
+    def _set_up_for_apply(self, custom_settings: Sequence[str] | None) -> None:
         driver = self.guard.driver
         if not drivers.is_psycopg(driver):
             from orbit_net._transports.transactions.postgres import binding, reading  # noqa: PLC0415 - need pg8000
@@ -127,7 +126,7 @@ class Connection:
         self.before_prepare = triggers.before_prepare(self.rows, self.role, is_direct=self.is_direct)
         # This also stops a write that follows a ROLLBACK which the guard has not seen.
         always = {"default_transaction_read_only": "on"} if self.is_direct else {}
-        self._reset = reset.statements(self.rows, executed, always)
+        self._reset = reset.statements(self.rows, custom_settings, always)
         if not self.is_direct and reset.UNLOCK in self._reset:
             # If PREPARE TRANSACTION fails, the pooler passes the session on without a reset.
             self.before_prepare += f"{reset.UNLOCK}; "

@@ -151,13 +151,11 @@ async def test_connect_that_returns_no_connection_of_a_supported_driver_is_rejec
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("driver", ["pg8000", "psycopg"])
-async def test_connect_that_returns_the_same_connection_again_changes_nothing(bank, driver, caplog):
+async def test_connect_that_returns_the_same_connection_again_is_refused(bank, driver):
     connection = bank.connector(driver)()
-    async with nodes(lambda: connection) as [node]:
-        with pytest.raises(TransactionAborted):
-            await order(node, {ANN: 1})
-        assert await bank.balances() == {"ann": 100, "bob": 100}
-    assert "it must open a new one each time" in caplog.text
+    with pytest.raises(ConfigurationError, match="it must open a new one each time"):
+        async with nodes(lambda: connection):
+            pass
 
 
 @pytest.mark.anyio

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from orbit_net.errors import TransactionAborted
-from orbit_net.transactions import Abort, VoteKind
+from orbit_net.errors import ConfigurationError, TransactionAborted
+from orbit_net.transactions import Abort, PostgresParticipant, VoteKind
 from support.postgres_bank import ANN, DRIVERS, change, manual_id, nodes, order, prepare
 from support.postgres_server import pgbouncer
 from support.timeouts import HANG
@@ -99,13 +99,23 @@ async def test_settings_of_connect_outlast_each_reset(bank, driver):
         cursor = plain.cursor()
         cursor.execute(SESSION)
         expected = json.loads(cursor.fetchone()[0])
-    async with nodes(connect, run_statements, connections=1) as [node]:
+    with pytest.raises(ConfigurationError, match=r"connect\(\) runs statements.*custom_settings"):
+        async with nodes(connect, run_statements):
+            pass
+    custom = ["app.region", "app.tenant", "app.shard", "app.unused"]
+    async with nodes(connect, run_statements, connections=1, custom_settings=custom) as [node]:
         assert await session_of(node) == expected
         await order(node, {ANN: [CHANGES]})
         assert await session_of(node) == expected
         with pytest.raises(TransactionAborted, match="23514"):
             await order(node, {ANN: ["UPDATE accounts SET amount = -1"]})
         assert await session_of(node) == expected
+
+
+@pytest.mark.parametrize("names", [["search_path"], ["app.a, app.b"], ['app.a" = 1; --'], [7]])
+def test_custom_settings_are_names_with_a_dot(names):
+    with pytest.raises(ConfigurationError, match="custom_settings"):
+        PostgresParticipant(print, change, custom_settings=names)
 
 
 async def test_reset_that_fails_after_the_prepare_does_not_turn_the_vote_into_a_no(bank):
@@ -122,6 +132,6 @@ async def test_reset_that_fails_after_the_prepare_does_not_turn_the_vote_into_a_
 
     calls = []
     bank.sql("CREATE TEXT SEARCH CONFIGURATION words (COPY = simple)")
-    async with nodes(connect, apply) as [node]:
+    async with nodes(connect, apply, custom_settings=[]) as [node]:
         await order(node, {ANN: 1})
         assert (len(calls), await bank.balances()) == (1, {"ann": 101, "bob": 100})
