@@ -61,29 +61,88 @@ def update_of(schema: ApiSchema, request: str, body: Field | None, bound: Sequen
     return Update(masks[0], body.target, (body,)) if body.has_fields and body.target != "google.api.HttpBody" else None
 
 
-def implied_paths(schema: ApiSchema, update: Update, resource: Any) -> set[str]:
-    """Return the paths of the fields in the JSON of a resource. Raises :class:`ParseError`."""
-    paths = set(_leaves(schema, update.message, resource, ()))
+def implied_paths(schema: ApiSchema, request: str, update: Update, value: Any) -> set[str]:
+    """Return the paths of the resource's fields in the JSON of a request without a mask.
+
+    Raises :class:`ParseError` for anything that the JSON reader would skip, because that update would be lost.
+    """
+    paths, skipped = _read(schema, request, update, value)
+    if skipped:
+        raise ParseError(skipped[0])
+    return paths
+
+
+def check_masked(schema: ApiSchema, request: str, update: Update, value: Any, mask: Any) -> None:
+    """Raise :class:`ParseError` if a request has something that the JSON reader skips, and lacks a masked field.
+
+    The mask would clear that field, and the skipped part may have been meant for it. Either alone is fine: a newer
+    client sends fields that we do not know, and a client clears a field by omitting it.
+    """
+    paths, skipped = _read(schema, request, update, value)
+    for masked in _masked_fields(schema, update, mask) if skipped else ():
+        if not any(f"{path}.".startswith(f"{masked}.") or masked.startswith(f"{path}.") for path in paths):
+            raise ParseError(f"{skipped[0]}, and the update mask would clear {masked}")
+
+
+def _masked_fields(schema: ApiSchema, update: Update, mask: Any) -> Iterator[str]:
+    """Yield the paths of the known fields in the JSON of a mask. A key of a map stands for the map."""
+    given = mask.get("paths") if isinstance(mask, dict) else str(mask).split(",")
+    for path in map(str, given) if isinstance(given, list) else ():
+        if path == "*":
+            yield from (
+                each.name for each in schema.fields(update.message) if not _is_option(schema, update, each.name)
+            )
+            continue
+        message, names = update.message, []
+        for name in path.strip().split("."):
+            if (field := schema.field(message, name)) is None:
+                break
+            names.append(field.name)
+            message = field.target
+            if not field.has_fields:
+                yield ".".join(names)
+                break
+        else:
+            yield ".".join(names)
+
+
+def _is_option(schema: ApiSchema, update: Update, path: str) -> bool:
+    """Return whether a path is that of a request's own option or mask, where the request is also the resource."""
     if update.resource:
-        return paths
-    return paths.difference(_OPTIONS, (each.name for each in schema.fields(update.message) if each.is_mask))
+        return False
+    field = schema.field(update.message, path)
+    return path in _OPTIONS or (field is not None and field.is_mask)
 
 
-def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...]) -> Iterator[str]:
+def _read(schema: ApiSchema, request: str, update: Update, value: Any) -> tuple[set[str], list[str]]:
+    """Return the paths of the resource's fields in the JSON of a request, and what the JSON reader would skip."""
+    skipped: list[str] = []
+    prefix = "".join(f"{field.name}." for field in update.resource)
+    leaves = [
+        each.removeprefix(prefix) for each in _leaves(schema, request, value, (), skipped) if each.startswith(prefix)
+    ]
+    return {path for path in leaves if not _is_option(schema, update, path)}, skipped
+
+
+def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...], skipped: list[str]) -> Iterator[str]:
     if not isinstance(value, dict) or len(outer) > DEPTH:
         return  # the JSON reader reports it
     for name, inner in value.items():
         if (field := schema.field(message, name)) is None:
-            continue
-        if field.has_fields and inner:
-            yield from _leaves(schema, field.target, inner, (*outer, field.name))
-            continue
-        if field.type == "enum":
-            # The JSON reader skips an unknown name, and the mask would then clear the field.
-            for each in inner.values() if isinstance(inner, dict) else inner if isinstance(inner, list) else [inner]:
-                if isinstance(each, str) and not schema.has_enum_value(field.target, each):
-                    raise ParseError(f"{field.name}: {quoted(each)} is not a value of the enum {field.target}")
-        yield ".".join((*outer, field.name))
+            skipped.append(f"{message} has no field {quoted(name)}")
+        elif field.has_fields and inner:
+            yield from _leaves(schema, field.target, inner, (*outer, field.name), skipped)
+        elif field.type == "enum" and (unknown := _unknown_name(schema, field, inner)) is not None:
+            skipped.append(f"{field.name}: {quoted(unknown)} is not a value of the enum {field.target}")
+        else:
+            yield ".".join((*outer, field.name))
+
+
+def _unknown_name(schema: ApiSchema, field: Field, value: Any) -> str | None:
+    values = value.values() if isinstance(value, dict) else value if isinstance(value, list) else [value]
+    return next(
+        (each for each in values if isinstance(each, str) and not schema.has_enum_value(field.target, each)), None
+    )
 
 
 def masks_in(schema: ApiSchema, message: str, query: dict[str, Any]) -> Iterator[tuple[Field, ...]]:
