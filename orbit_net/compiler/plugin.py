@@ -6,19 +6,14 @@ passes two options to the plugin, ``messages`` and ``out``. With both options, t
 
 - ``out`` repeats the output folder, because protoc does not pass that folder to a plugin. Without ``out``, the plugin
   cannot see which files exist there, so it omits each ``__init__.py`` whose only purpose is to mark a package.
-- ``messages`` makes the plugin generate the message classes too. Without ``messages``, ``protoc-gen-orbit_net`` accepts
-  only proto3 files, and writes only the stub and descriptor modules of each package that has services. You then
-  generate the message classes with betterproto2's plugin, into the same DIR.
-
-Without ``out``, the plugin replaces the ``__init__.py`` of every package that has messages, including
-``google.protobuf``. It then warns of the hand-written files at risk if the output folder is at most two levels below
-the working directory.
+- ``messages`` makes the plugin generate the message classes too, and requires ``out``. Without ``messages``, the
+  plugin accepts only proto3 files, and writes only the stub and descriptor modules of each package that has services.
+  You then generate the message classes with betterproto2's plugin, into the same DIR.
 """
 
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +22,7 @@ from orbit_net.compiler.errors import CompileError, Mistake
 from orbit_net.compiler.frontend.raw import submessages
 from orbit_net.compiler.frontend.tree import Edition
 from orbit_net.compiler.frontend.wire import delimited, number
-from orbit_net.compiler.marker import PLAIN_PACKAGE, is_generated
+from orbit_net.compiler.marker import PLAIN_PACKAGE
 from orbit_net.compiler.output import changed_files, generated_text
 from orbit_net.compiler.parameters import Parameters
 from orbit_net.compiler.sharing import generate_into
@@ -42,8 +37,6 @@ __all__ = ["generate", "main"]
 # The field numbers in this module are those of google/protobuf/compiler/plugin.proto.
 _CAPABILITIES = number(2, 0b11) + number(3, min(Edition)) + number(4, max(Edition))
 """FEATURE_PROTO3_OPTIONAL and FEATURE_SUPPORTS_EDITIONS, and the range of editions."""
-_LIKELY_FOLDERS = ("", "*/", "*/*/")
-"""Where to search for an unknown output folder: as deep as ``src/generated``, without walking a whole project."""
 
 
 def main() -> None:
@@ -98,10 +91,10 @@ def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Par
             if b"proto3" not in submessages(inputs.descriptors.get(name, b""), 12):
                 raise CompileError(Mistake("without the option 'messages', only files of proto3 are taken", name))
     if not parameters.out:
+        if parameters.messages:  # they go into each package's __init__.py, which may be the user's own
+            raise CompileError("the plugin option messages requires the option out: add out=DIR, the output folder")
         files = generate_into(inputs, parameters, None).files
-        files = {name: text for name, text in files.items() if text != PLAIN_PACKAGE}
-        _warn_of_own_files(files)
-        return files
+        return {name: text for name, text in files.items() if text != PLAIN_PACKAGE}
     out = Path(parameters.out)
     try:
         files = generate_into(inputs, parameters, out).files
@@ -109,24 +102,3 @@ def _files(descriptors: Iterable[bytes], names: Collection[str], parameters: Par
         return {name: text for name, text in files.items() if name in changed or generated_text(out / name) == text}
     except OSError as error:
         raise CompileError(f"cannot read out={out}: {error.strerror}") from error
-
-
-def _warn_of_own_files(names: Iterable[str]) -> None:
-    """Name a hand-written file that the output may replace. Its folder is only a guess, so this is no error."""
-    for name in names:
-        if "/" not in name:  # such as __init__.py, which would match in any project
-            continue
-        with suppress(OSError):
-            for path in _files_at_risk(name):
-                sys.stderr.write(
-                    f"protoc-gen-orbit_net: warning: {printable(str(path))} is not generated, and is overwritten "
-                    "if it is part of the output; add the option out=DIR, which protects your files\n"
-                )
-
-
-def _files_at_risk(name: str) -> list[Path]:
-    paths = [path for folder in _LIKELY_FOLDERS for path in Path().glob(folder + name)]
-    texts = {path: path.read_text("utf-8", errors="replace") for path in paths}
-    if any(map(is_generated, texts.values())):  # an earlier run shows where the output goes
-        return []
-    return [path for path, text in texts.items() if text.strip()]

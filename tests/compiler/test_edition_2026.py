@@ -178,7 +178,9 @@ def test_class_of_google_protobuf_writes_json_names_and_reads_both_names():
 
 
 def test_plugin_announces_the_edition_and_generates_json_names():
-    response = generate(CodeGeneratorRequest(file_to_generate=["shop.proto"], proto_file=[FILE], parameter="messages"))
+    response = generate(
+        CodeGeneratorRequest(file_to_generate=["shop.proto"], proto_file=[FILE], parameter="messages,out=nowhere")
+    )
     assert (response.error, response.maximum_edition) == ("", EDITION_2026)
     [module] = [file.content for file in response.file if file.name == "shop/__init__.py"]
     assert '__proto_json_names__ = {"": 0, "e-book \\xe9": 1}' in module

@@ -184,7 +184,9 @@ def test_descriptor_proto_imported_only_for_options_is_not_generated(gen: Gen, t
 
 def test_unsupported_edition_is_rejected() -> None:
     file = FileDescriptorProto(name="a.proto", syntax="editions", edition="EDITION_99999_TEST_ONLY")
-    response = generate(CodeGeneratorRequest(file_to_generate=["a.proto"], proto_file=[file], parameter="messages"))
+    response = generate(
+        CodeGeneratorRequest(file_to_generate=["a.proto"], proto_file=[file], parameter="messages,out=nowhere")
+    )
     assert re.search(r"a\.proto: .*edition.*2026", response.error)
 
 

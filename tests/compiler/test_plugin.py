@@ -60,7 +60,7 @@ def test_plugin_with_the_messages_option_writes_the_same_files_as_gen(
     text = 'edition = "2023"; package a;\n// caf\xe9\nmessage M { int32 x = 1; }'
     (tmp_path / "in").mkdir()
     (tmp_path / "in" / "a.proto").write_text(text, encoding="latin-1")
-    done = _protoc(tmp_path / "in", tmp_path, "--orbit_net_opt=messages,on_path")
+    done = _protoc(tmp_path / "in", tmp_path, f"--orbit_net_opt=messages,on_path,out={tmp_path}")
     assert (done.returncode, done.stderr) == (0, "")
     assert "from message_pool import" in (tmp_path / "a" / "__init__.py").read_text("utf-8")
 
@@ -127,7 +127,7 @@ def test_protoc_plugin_rejects_types_that_need_renaming_unless_it_generates_mess
     file: FileDescriptorProto,
 ) -> None:
     assert "option messages" in _generate(file).error
-    assert not _generate(file, parameter="messages").error
+    assert not _generate(file, parameter="messages,out=nowhere").error
 
 
 def test_plugin_rejects_an_rpc_with_an_undefined_message_type() -> None:
@@ -153,7 +153,9 @@ def test_betterproto2_compiler_request_gets_that_packages_response_class(
 
     inputs = find_inputs([str(protos)], [])
     files = list(map(protobuf.FileDescriptorProto.parse, read_protos(inputs)))
-    request = compiler.CodeGeneratorRequest(file_to_generate=list(inputs.names), proto_file=files, parameter="messages")
+    request = compiler.CodeGeneratorRequest(
+        file_to_generate=list(inputs.names), proto_file=files, parameter="messages,out=nowhere"
+    )
     response = generate(request)
     assert isinstance(response, compiler.CodeGeneratorResponse)
     found = {file.name: file.content for file in response.file}
@@ -175,19 +177,11 @@ def test_services_without_a_package_are_generated_at_the_top_level() -> None:
     assert '"/Svc/Do"' in file.content
 
 
-@pytest.mark.parametrize("folder", [".", "generated", "src/generated"])
-def test_plugin_without_out_warns_only_of_a_hand_written_file(
-    folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    path = Path(folder, "a", "__init__.py")
-    path.parent.mkdir(parents=True)
-    [generated] = (one for one in _generate(_file("M"), parameter="messages").file if one.name == "a/__init__.py")
-    for text, warns in [("", False), (generated.content, False), ("mine = 1", True)]:
-        path.write_text(text, "utf-8")
-        assert not _generate(_file("M"), parameter="messages").error
-        assert (f"{path} is not generated" in capsys.readouterr().err) == warns
-    Path("earlier", "a").mkdir(parents=True)
-    Path("earlier", "a", "__init__.py").write_text(generated.content, "utf-8")
-    assert not _generate(_file("M"), parameter="messages").error
-    assert not capsys.readouterr().err
+def test_messages_are_generated_only_where_the_plugin_can_see_the_files_that_they_replace(tmp_path: Path) -> None:
+    blind = _generate(_file("M"), parameter="messages")
+    assert "add out=DIR" in blind.error
+    assert not blind.file
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a" / "__init__.py").write_text("mine = 1", "utf-8")
+    seeing = _generate(_file("M"), parameter=f"messages,out={tmp_path}")
+    assert "a/__init__.py" not in [file.name for file in seeing.file]
