@@ -67,7 +67,7 @@ class ChannelFor(Openable):
         *,
         settings: ChannelSettings | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
-        service_config: ServiceConfig | str | Mapping[str, Any] | None = None,
+        service_config: ServiceConfig | str | bytes | Mapping[str, Any] | None = None,
         random: Random | None = None,
         server_settings: ServerSettings | None = None,
         server_interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),

@@ -251,7 +251,7 @@ class Channel(compat.CallMaker, Openable):
         status_details_codec: Any = None,
         settings: ChannelSettings | None = None,
         tls: TlsConfig | SSLContext | Credentials | None = None,
-        service_config: ServiceConfig | str | Mapping[str, Any] | None = None,
+        service_config: ServiceConfig | str | bytes | Mapping[str, Any] | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         proxy: str | None = ENVIRONMENT,
         connector: Callable[[], Awaitable[ByteStream]] | None = None,
@@ -621,7 +621,7 @@ def _as_key(value: Any) -> bytes:
     return value
 
 
-def _service_config(config: ServiceConfig | str | Mapping[str, Any] | None) -> ServiceConfig:
+def _service_config(config: ServiceConfig | str | bytes | Mapping[str, Any] | None) -> ServiceConfig:
     if config is None:
         return ServiceConfig()
     return config if isinstance(config, ServiceConfig) else ServiceConfig.from_json(config)

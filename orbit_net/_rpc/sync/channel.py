@@ -60,7 +60,7 @@ class Channel(BlockingResource[AsyncChannel]):
         status_details_codec: Any = None,
         settings: ChannelSettings | None = None,
         tls: TlsConfig | SSLContext | Credentials | None = None,
-        service_config: ServiceConfig | str | Mapping[str, Any] | None = None,
+        service_config: ServiceConfig | str | bytes | Mapping[str, Any] | None = None,
         interceptors: Sequence[Interceptor[OutgoingCall]] = (),
         proxy: str | None = ENVIRONMENT,
         resolver: Resolver | None = None,

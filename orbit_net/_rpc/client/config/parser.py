@@ -272,11 +272,12 @@ _KEYS: Final = (
 )
 
 
-def read_service_config(config: str | Mapping[str, Any], kind: Callable[..., Config]) -> Config:
+def read_service_config(config: str | bytes | Mapping[str, Any], kind: Callable[..., Config]) -> Config:
     """Parse ``config`` and construct ``kind`` from its fields. See ``ServiceConfig.from_json``."""
-    if isinstance(config, str):
+    if isinstance(config, (str, bytes)):
         try:
-            config = read_json(config.removeprefix("\ufeff"))
+            text = config if isinstance(config, str) else config.decode()
+            config = read_json(text.removeprefix("\ufeff"))
         except ValueError as error:
             raise ConfigurationError(f"the service config is not JSON: {error}") from None
     root = Node("", config)

@@ -84,7 +84,7 @@ class ServiceConfig:
                 instance("an element of ServiceConfig.methods", config, MethodConfig, optional=False)
 
     @classmethod
-    def from_json(cls, config: str | Mapping[str, Any]) -> ServiceConfig:
+    def from_json(cls, config: str | bytes | Mapping[str, Any]) -> ServiceConfig:
         """Parse gRPC's JSON service config, given as text or as an already parsed mapping.
 
         Unknown keys are ignored, as in gRPC, and logged as warnings. Unknown policies in ``loadBalancingConfig`` are
