@@ -85,10 +85,9 @@ def _plugin(name, parameter):
     return response.error or {f"out/{file.name}": file.content for file in response.file}
 
 
-@pytest.mark.parametrize("parameter", ["messages", "messages,out=out"])
-def test_plugin_keeps_handwritten_init_files_and_passes_the_check(here, parameter):
+def test_plugin_keeps_handwritten_init_files_and_passes_the_check(here):
     here.add({"a.proto": _uses("a.v1", "Empty"), "out/__init__.py": "x = 1", "out/a/__init__.py": ""})
-    here.add(_plugin("a.proto", parameter))
+    here.add(_plugin("a.proto", "messages,out=out"))
     assert (here.output()["__init__.py"], here.output()["a/__init__.py"]) == ("x = 1", "")
     assert here.gen("--check", "a.proto") == 0
 

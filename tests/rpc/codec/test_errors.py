@@ -1,5 +1,6 @@
 """Encode and decode errors of the compiled codec."""
 
+import dataclasses
 import datetime
 from array import array
 
@@ -302,3 +303,12 @@ def test_element_limit_error_names_the_limit_and_the_offset():
         codec.decode(b"\x3a\x00" * 100, Everything)
     with pytest.raises(ConfigurationError, match="max_elements is 0"):
         Codec(max_elements=0)
+
+
+@pytest.mark.parametrize("encode", [bytes, Lists.to_json])
+def test_a_repeated_field_refuses_an_iterator_and_does_not_consume_it(encode):
+    for name in (field.name for field in dataclasses.fields(Lists) if field.init and field.name[0] != "_"):
+        values = iter([1])
+        with pytest.raises(EncodeError, match=name):
+            encode(Lists(**{name: values}))
+        assert list(values) == [1]

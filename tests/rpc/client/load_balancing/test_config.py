@@ -132,3 +132,8 @@ def test_balancing_config_accepts_edge_values_of_the_grfcs(policy, expected):
 @pytest.mark.parametrize(("value", "expected"), [(None, None), ("UNSPECIFIED", None), (0, None), (1, RoundRobin())])
 def test_load_balancing_policy_field_accepts_enum_name_number_and_null(value, expected):
     assert ServiceConfig.from_json({"loadBalancingPolicy": value}).balancing == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_service_config_is_read_from_bytes(encoding):
+    assert ServiceConfig.from_json('{"loadBalancingPolicy": "ROUND_ROBIN"}'.encode(encoding)).balancing == RoundRobin()

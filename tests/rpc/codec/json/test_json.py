@@ -165,3 +165,10 @@ def test_field_mask_is_a_string_of_paths():
     assert FieldMask.from_json('"aB.c,d"') == FieldMask.from_json('{"paths": ["a_b.c", "d"]}') == mask
     with pytest.raises(EncodeError, match="FieldMask"):
         FieldMask(["a_1"]).to_json()
+
+
+def test_a_struct_takes_a_python_int_only_if_a_double_holds_it():
+    assert Struct.from_dict({"a": [2**53, 2**70]}).to_dict() == {"a": [2**53, 2**70]}
+    with pytest.raises(DecodeError, match="9007199254740993 exactly: pass it as a string"):
+        Struct.from_dict({"a": [2**53 + 1]})
+    assert Struct.from_json('{"a": 1234567890123456800}').to_dict() == {"a": 1234567890123456800.0}

@@ -114,7 +114,7 @@ async def test_a_whole_body_route_rejects_a_parameter_that_it_cannot_apply(query
 @pytest.mark.parametrize(
     ("line", "body", "paths"),
     [
-        ("PATCH /v1/products/a", {"displayName": "", "code": None, "other": 1}, ["display_name", "pin"]),
+        ("PATCH /v1/products/a", {"displayName": "", "code": None}, ["display_name", "pin"]),
         ("PATCH /v1/products/a", {"origin": {"line1": "x"}, "labels": {"a": "b"}}, ["labels", "origin.line_1"]),
         ("PATCH /v1/products/a?update_mask=&product.state=1", {"origin": None}, ["origin", "state"]),
         ("PATCH /v1/products/a", {}, []),
@@ -126,13 +126,38 @@ async def test_a_whole_body_route_rejects_a_parameter_that_it_cannot_apply(query
         ("PATCH /v1/products?update_mask=name", {"product": {"state": 1}}, ["name"]),
         ("PATCH /v1/products?update_mask=origin.line_1", {"updateMask": "name"}, ["name"]),
         ("PATCH /v1/names/a", {"origin": {"city": "b"}, "updateMask": ""}, ["origin.city"]),
-        ("PUT /v1/products/a", {"state": 1}, []),
+        ("PATCH /v1/products/a?updateMask=state,newer", {"state": 1, "newer": 1}, ["state", "newer"]),
+        ("PATCH /v1/products/a?updateMask=state,origin.newer", {"state": 1, "x": 1}, ["state", "origin.newer"]),
+        ("PATCH /v1/products/a?updateMask=labels.a", {"labels": {"a": "b"}, "newer": 1}, ["labels.a"]),
+        ("PATCH /v1/products/a?updateMask=origin", {"origin": {"city": "b"}, "state": "SOLD"}, ["origin"]),
+        ("PUT /v1/products/a", {"state": 1, "newer": 1}, []),
     ],
 )
 async def test_only_a_patch_without_a_mask_gets_one_from_its_body(line, body, paths):
     async with web_client("http1", shop()) as client:
         response = await client.request(*line.split(), JSON, json.dumps(body).encode())
     assert (response.status, response.json.get("paths", [])) == (200, paths)
+
+
+@pytest.mark.parametrize(
+    ("target", "body", "cause"),
+    [
+        ("/v1/products/a", {"displayName": "a", "stat": 1}, "no field 'stat'"),
+        ("/v1/products/a", {"origin": {"citi": "b"}}, "no field 'citi'"),
+        ("/v1/products", {"product": {"state": 1}, "updateMsk": "name"}, "no field 'updateMsk'"),
+        ("/v1/products", {"product": {"stat": 1}, "updateMask": "state"}, "would clear state"),
+        ("/v1/products/a?updateMask=displayName", {"displayNam": "a"}, "would clear display_name"),
+        ("/v1/products/a?updateMask=origin", {"origin": {"citi": "b"}}, "would clear origin"),
+        ("/v1/products/a?updateMask=labels.a", {"lables": {"a": "b"}}, "would clear labels"),
+        ("/v1/products/a?updateMask=state", {"state": "SOLD"}, "would clear state"),
+        ("/v1/products/a?updateMask=*", {"stat": 1}, "would clear"),
+    ],
+)
+async def test_a_patch_with_a_misspelt_name_is_rejected(target, body, cause):
+    async with web_client("http1", shop()) as client:
+        response = await client.request("PATCH", target, JSON, json.dumps(body).encode())
+    assert response.status == 400
+    assert cause in response.json["message"]
 
 
 @pytest.mark.parametrize("body", [b'{"state": "SOLD"}', b"[1]", b'{"origin": 1}'])
