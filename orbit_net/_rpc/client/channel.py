@@ -529,7 +529,7 @@ class Channel(compat.CallMaker, Openable):
         deadline: Deadline | None = None,
         metadata: MetadataLike | None = None,
         wait_for_ready: bool | None = None,
-        retry: bool | RetryPolicy = True,
+        retry: bool | RetryPolicy | None = None,
         watcher: Watcher | None = None,
         compression: str | None = None,
         hash_key: str | bytes | None = None,
@@ -550,7 +550,8 @@ class Channel(compat.CallMaker, Openable):
             deadline: An absolute deadline.
             metadata: The request metadata.
             wait_for_ready: Wait instead of failing while connecting fails. None defers to the service config.
-            retry: False disables the method's retry or hedging policy. A :class:`RetryPolicy` replaces it.
+            retry: False disables the method's retry or hedging policy. A :class:`RetryPolicy` replaces it. On a pool,
+                True repeats a call that may have run, whatever its method.
             watcher: Notified when the call starts and ends.
             compression: "gzip", "deflate", "zstd" or "identity". Overrides the channel's setting.
             hash_key: With ``RingHash`` balancing, calls with the same key go to the same server.
@@ -586,8 +587,8 @@ class Channel(compat.CallMaker, Openable):
             deadline=effective,
             fields=encode_metadata(metadata) if metadata else (),
             wait_for_ready=method.wait_for_ready if wait_for_ready is None else wait_for_ready,
-            retry=self.retries.policy_of(method.retry, retry),
-            hedged=method.hedging is not None and retry is True,  # False or a policy of the caller's disables hedging
+            retry=method.retry if retry is None else self.retries.policy_of(method.retry, retry),
+            hedged=method.hedging is not None and retry in (None, True),  # a policy of the caller's disables hedging
             attempt_timeout=None if cardinality._value_[1] else method.attempt_timeout,
             watcher=watcher,
             hash_key=None if hash_key is None else _as_key(hash_key),

@@ -128,7 +128,7 @@ from orbit_net._rpc.client.retry.retry import RetryState, attempt_headers, read_
 from orbit_net._rpc.client.transport import NO_SOURCE
 from orbit_net._rpc.deadline import note_inherited
 from orbit_net._rpc.http2.deframer import PREFIX_SIZE
-from orbit_net._rpc.overload.shedding import reports_overload
+from orbit_net._rpc.overload.shedding import reports_overload, was_refused
 from orbit_net._rpc.transport.stream import Failure
 from orbit_net.errors import ConfigurationError, LocalProtocolError
 from orbit_net.status import Status
@@ -596,9 +596,16 @@ class Call:
 
     def may_retry(self, stream: AttemptStream) -> bool:
         """Return whether the status with which ``stream`` ended allows another attempt."""
-        if not self._unanswered(stream) or self.replay.committed:
+        if not self._unanswered(stream) or self.replay.committed or not self._may_repeat(stream):
             return False
         return self._retries_used().eligible(outcome_by(stream, self.attempt_deadline).status)
+
+    def _may_repeat(self, stream: AttemptStream) -> bool:
+        """Return whether another attempt does no harm. A channel retries only by a policy that the program has set."""
+        if self.pooled is None:
+            return True
+        has_not_run = was_refused(stream.trailers) if stream.failure is None else stream.failure.unprocessed
+        return has_not_run or self.pooled.may_repeat(self._method.path)
 
     def _unanswered(self, stream: AttemptStream) -> bool:
         return stream.headers is None and self.state < _FAILED
@@ -611,6 +618,8 @@ class Call:
     def _abandon(self, stream: AttemptStream) -> bool:
         """Release ``stream`` if another attempt follows it, and return whether one does."""
         if not self._unanswered(stream) or (self.replay.committed and not self.replay.messages):
+            return False
+        if not self._may_repeat(stream):
             return False
         failure = stream.failure
         if failure is not None:

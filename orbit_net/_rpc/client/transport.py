@@ -103,6 +103,9 @@ class PoolTransport(StreamSource[PendingCall], Protocol):
     def retries(self) -> ChannelRetries:
         """The retry state of the channel on which the call was counted when it started."""
 
+    def may_repeat(self, method: str) -> bool:
+        """Return whether the call may have another attempt after one that may have run."""
+
     def note_error(self, method: str, message: str | None) -> None:
         """Record the method and status message of a call that ends without OK."""
 

@@ -89,10 +89,18 @@ def is_essential(path: str) -> bool:
     return service in ESSENTIAL_SERVICES
 
 
+def was_refused(trailers: HeaderBlock | None) -> bool:
+    """Return whether the server has refused a call because of overload or a fixed limit, before its handler ran.
+
+    The status message is no proof: a handler that has done its work can pass on the error of a call of its own.
+    """
+    return trailers is not None and trailers.get(OVERLOADED) is not None
+
+
 def reports_overload(trailers: HeaderBlock | None, message: str | None) -> bool:
     """Return whether a call that has ended with these trailers and this status message was shed."""
-    if trailers is not None and trailers.get(OVERLOADED) is not None:
-        return True
+    if trailers is not None and (value := trailers.get(OVERLOADED)) is not None:
+        return value == b"1"
     return message is not None and message.startswith(SHED)  # a server of 0.12.0
 
 

@@ -28,7 +28,7 @@ class TransportConfig:
     """Settings for connections between nodes, with the defaults of Orbit's production configuration.
 
     Durations are seconds or :class:`~datetime.timedelta`, and sizes are bytes. UNAVAILABLE, DEADLINE_EXCEEDED and
-    RESOURCE_EXHAUSTED are retried, so a call may execute more than once; pass ``retry=False`` if it must not.
+    RESOURCE_EXHAUSTED are retried if the call has not run, if its method is safe to repeat, or with ``retry=True``.
 
     Args:
         max_connections_per_endpoint: Another connection is opened only while the existing ones are full.

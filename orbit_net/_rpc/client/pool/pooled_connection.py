@@ -68,6 +68,7 @@ class PooledCall:
         "_was_delayed",
         "member",
         "meter",
+        "repeats",
         "tally",
     )
 
@@ -80,6 +81,8 @@ class PooledCall:
         self._request_stream, self._response_stream = cardinality._value_
         self.tally = member.tally
         self.meter = ByteCount()
+        self.repeats = False
+        """Whether the caller has chosen the retries, which then apply to any method."""
         self._began: float | None = None
         self._ticket: int | None = None
         self._pinned: tuple[Member, ...] = ()
@@ -107,6 +110,10 @@ class PooledCall:
     def last_error(self) -> OrbitError | None:
         """The last connection error of the call's channel."""
         return self.member.channel.transport.last_error
+
+    def may_repeat(self, method: str) -> bool:
+        """Return whether the call may have another attempt after one that may have run."""
+        return self.repeats or self._endpoint.is_repeatable(method)
 
     def submit(self, call: PendingCall) -> None:
         """Start an attempt on the call's connection if that has a free stream and no call waits, else queue it."""
@@ -254,7 +261,7 @@ class PooledCall:
                     return Failure(Status.UNAVAILABLE, endpoint.rejection)
                 self._is_held = True
         # Picked and counted together: calls that are created before any of them starts must see each other's load.
-        member = self.member = endpoint.take()
+        member = self.member = endpoint.take(is_stream=self._request_stream or self._response_stream)
         member.active += 1
         self.tally = member.tally
         self._began = now
@@ -316,8 +323,9 @@ class PooledConnection(CallMaker):
 
         Each attempt takes the first free stream on any connection to the endpoint. The pool's ``request_timeout``
         limits each attempt of a call with a unary response. While the endpoint's circuit breaker is open, the call
-        fails with UNAVAILABLE when it starts, and while it is half-open, the call may wait for its turn. The call may
-        run more than once on the server, unless ``retry=False``. Raises :class:`NetworkError` if the pool is closed.
+        fails with UNAVAILABLE when it starts, and while it is half-open, the call may wait for its turn. A call that
+        may have run is repeated only if its method is safe to repeat, or with ``retry=True`` or a policy. Raises
+        :class:`NetworkError` if the pool is closed.
         """
         try:
             endpoint = self._pool.endpoint(self.target)
@@ -333,6 +341,8 @@ class PooledConnection(CallMaker):
             endpoint.open()
         member = endpoint.members[-1]
         watcher = PooledCall(self._pool, endpoint, member, name, cardinality)
+        if options:
+            watcher.repeats = options.get("retry") is not None
         stream = member.channel.request(
             name,
             cardinality,

@@ -228,7 +228,7 @@ class ChannelRetries:
         if isinstance(wanted, bool):
             return method if wanted else None
         if not isinstance(wanted, _policy_class()):
-            raise invalid_argument("retry", wanted, "True, False, or a RetryPolicy")
+            raise invalid_argument("retry", wanted, "True, False, None, or a RetryPolicy")
         return wanted if self._enabled else None
 
     def retry(self, call: Delayed, seconds: float, method: str, status: Status) -> None:

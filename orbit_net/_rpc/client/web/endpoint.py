@@ -16,7 +16,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
@@ -28,6 +27,7 @@ from grpclib.const import Cardinality
 
 from orbit_net._base.validation import invalid_argument
 from orbit_net._rpc.client.config.method_table import MethodTable
+from orbit_net._rpc.client.idempotency import is_safe
 from orbit_net._rpc.client.web.fetch import FetchClient
 from orbit_net._rpc.client.web.http2 import Http2Client
 from orbit_net._rpc.client.web.protocols import ConnectGetClient, ConnectStreamClient, ConnectUnaryClient, GrpcWebClient
@@ -44,7 +44,7 @@ from orbit_net._rpc.transport.sockets.tunnel import connect_through
 from orbit_net.errors import ConfigurationError, ConnectError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Iterator
+    from collections.abc import Callable, Hashable
     from ssl import SSLContext
 
     from anyio.abc import ByteStream
@@ -217,32 +217,4 @@ class WebMethodTable(MethodTable):
             return GrpcWebClient
         if cardinality is not Cardinality.UNARY_UNARY:
             return ConnectStreamClient
-        return ConnectGetClient if self._protocol.use_get and _is_safe(path) else ConnectUnaryClient
-
-
-def _is_safe(path: str) -> bool:
-    """Return whether the imported generated code declares that a method has no side effects."""
-    from orbit_net._rpc.codec.descriptor import NO_SIDE_EFFECTS, FileDescriptor  # noqa: PLC0415 - slow import
-
-    service_name, _, name = path.removeprefix("/").partition("/")
-    short_name = service_name.rpartition(".")[2].encode()
-    files = [FileDescriptor.parse(data) for data in set(_files(service_name)) if short_name in data]
-    levels = {
-        method.options and method.options.idempotency_level
-        for file in files
-        for service in file.service
-        for method in service.method
-        if method.name == name and f"{file.package}.{service.name}".lstrip(".") == service_name
-    }
-    return levels == {NO_SIDE_EFFECTS}
-
-
-def _files(service: str) -> Iterator[bytes]:
-    """Yield the serialized descriptors that may declare a service: google.protobuf's, and those beside our stubs."""
-    if (pools := sys.modules.get("google.protobuf.descriptor_pool")) is not None:
-        with suppress(KeyError):
-            yield pools.Default().FindFileContainingSymbol(service).serialized_pb
-    bases = [sys.modules.get(f"orbit_net._rpc.{part}.stub") for part in ("client", "sync")]
-    for module in {stub.__module__ for base in bases if base is not None for stub in base.Stub.__subclasses__()}:
-        with suppress(ImportError, AttributeError):  # a hand-written stub
-            yield from import_module(f"{module.removesuffix('_sync')}_descriptors").FILES
+        return ConnectGetClient if self._protocol.use_get and is_safe(path) else ConnectUnaryClient
