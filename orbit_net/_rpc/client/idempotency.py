@@ -13,7 +13,6 @@ if TYPE_CHECKING:
 _REPEATABLE_SERVICES: Final = frozenset(
     {
         "grpc.health.v1.Health",
-        "orbit.consensus.RaftConsensus",
         "orbit.shared.HealthService",
         "orbit.transactions.TransactionService",
     }

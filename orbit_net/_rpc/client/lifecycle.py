@@ -42,10 +42,12 @@ bidirectional, nothing read              ``_WAIT``          waits, since the pro
 bidirectional, read by ``recv_message``  ``_AFTER_RECEIVE`` waits up to 30 s, but only 2 s after a further reply
 bidirectional, read by ``async for``     ``_AFTER_BREAK``   waits up to 30 s, but only 0.1 s after a further reply
 the status has arrived, no reply unread  ``_WAIT``          raises the status as an error, unless it is OK
+sent by hand, never tried to receive     None               cancels the call, and raises ``LocalProtocolError``
 otherwise                                None               cancels the call
 ======================================== ================== ======================================================
 
-If the call has a deadline, the exit waits until that deadline instead of 30 s.
+If the call has a deadline, the exit waits until that deadline instead of 30 s. If ``_AFTER_RECEIVE`` cancels a call of
+which the program has read fewer replies than it has sent requests, the exit raises CANCELLED.
 
 The table's waits of 2 s and 0.1 s start when a further reply arrives during the exit. Such a reply shows that the
 program left the call before the server had finished its response.
@@ -678,8 +680,11 @@ class Call:
         """Record that the application has read a reply."""
         self._bidi_rule = self._reader_rule
 
-    def exit_rule(self, client_streaming: bool, server_streaming: bool) -> ExitRule | None:
-        """Return how to wait for the status if the application leaves now, or None to cancel the call."""
+    def exit_rule(self, client_streaming: bool, server_streaming: bool, *, is_blind: bool = False) -> ExitRule | None:
+        """Return how to wait for the status if the application leaves now, or None to cancel the call.
+
+        ``is_blind``: it has sent requests by hand and never tried to receive, so unread replies hide no error from it.
+        """
         if self.replay.ended:
             if not server_streaming:
                 return _WAIT
@@ -688,8 +693,9 @@ class Call:
             if client_streaming:
                 return self._bidi_rule
         stream = self.stream
-        has_status = stream is not None and not stream.inbox and (stream.ended or stream.failure is not None)
-        return _WAIT if has_status else None
+        if stream is None or (stream.inbox and not is_blind):
+            return None
+        return _WAIT if stream.ended or stream.failure is not None else None
 
     async def leave(
         self,
@@ -698,6 +704,7 @@ class Call:
         *,
         unread: bool,
         dropped: bool,
+        is_unconfirmed: Callable[[], bool],
     ) -> None:
         """Wait for the status as long as ``rule`` allows. Warn once if that holds the application up for long.
 
@@ -706,6 +713,10 @@ class Call:
             read_status: Reads to the end, and reports the replies to its argument.
             unread: Whether a reply has been taken from the stream, but not by the application.
             dropped: Whether the application has dropped the call, and so is not held up by further replies.
+            is_unconfirmed: Returns whether it has read fewer replies than it has sent requests by hand.
+
+        Raises:
+            RpcError: The status is not OK, or has not arrived in time for an upload that is unconfirmed.
         """
         if rule is _WAIT and not dropped:
             with _SlowExit(self, self._timers, self._method.path):
@@ -719,6 +730,12 @@ class Call:
                 timeout.on_unread()
             await read_status(timeout)
         seconds = timeout.seconds
+        if scope.cancelled_caught and rule is _AFTER_RECEIVE and is_unconfirmed():
+            text = (
+                f"{self._method.path} was cancelled, and its requests may be lost: its status did not arrive within "
+                f"{seconds:g} s of leaving the call; await recv_trailing_metadata() to wait for it, or aclose()"
+            )
+            raise self.error(Failure(Status.CANCELLED, text, urgent=True))
         was_silent = seconds == rule.timeout  # no reply has shortened the wait
         if scope.cancelled_caught and (was_silent or (rule.warns and seconds)):
             _log.log(

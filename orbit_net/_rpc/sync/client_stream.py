@@ -32,7 +32,8 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
         """Send one message, and with ``end`` close the sending side.
 
         Returns when the message is queued, and blocks under backpressure. ``compress=False`` sends it uncompressed.
-        Raises :class:`~orbit_net.errors.EncodeError` if it does not match its type; the call stays open.
+        Raises :class:`~orbit_net.errors.EncodeError` if it does not match its type; the call stays open. Raises
+        :class:`~orbit_net.errors.LocalProtocolError` if the server has already ended the call with OK.
         """
         self._run(self._send, message, end, compress)
 
@@ -67,7 +68,7 @@ class ClientStream(ResponseStream[Reply], Generic[Request, Reply]):
 
     async def _leave(self) -> None:
         try:
-            await self._call._leave(unread=bool(self._arrived))  # noqa: SLF001
+            await self._call._leave(unread=len(self._arrived))  # noqa: SLF001
         finally:
             self._has_status = self._call._call.ended  # noqa: SLF001
             self._call.close()
