@@ -1,4 +1,4 @@
-"""On trio, betterproto's stubs that are imported after the channel has opened: a warning, and no harm to listeners."""
+"""On trio, betterproto's stubs that are imported after the channel has opened."""
 
 import pytest
 
@@ -7,48 +7,40 @@ from support.programs import output_of
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio, gc, logging, sys
+import sys
 import anyio
 from orbit_net.client import Channel
+from orbit_net.errors import ConfigurationError
 from orbit_net.proto.orbit.shared import MessageProto
-from orbit_net.proto.orbit.shared.services import ConnectionServiceBase, ConnectionServiceStub
+from orbit_net.proto.orbit.shared.services import ConnectionServiceBase
 from orbit_net.server import Server
 
-when, stub = sys.argv[1:]
-logging.basicConfig(stream=sys.stdout, format="%(message)s")
-if when == "early":
-    import betterproto2.grpclib
-
-class Pushes(ConnectionServiceBase):
+class Echo(ConnectionServiceBase):
     async def open_stream(self, stream):
-        await stream.send_message(MessageProto(message_id=-1))
+        async for message in stream:
+            await stream.send_message(message)
 
 async def main():
-    async with Server([Pushes()]) as server:
+    if sys.argv[1] == "hidden":
+        sys.modules["betterproto2.grpclib.grpclib_client"] = None
+    async with Server([Echo()]) as server:
         [address] = await server.listen("127.0.0.1:0")
         async with Channel(address) as channel:
+            if sys.argv[1] == "hidden":
+                del sys.modules["betterproto2.grpclib.grpclib_client"]
             from betterproto2.grpclib import ServiceStub
             for _ in range(2):
-                if stub == "betterproto":
-                    path = "/orbit.shared.ConnectionService/OpenStream"
-                    pushes = ServiceStub(channel)._stream_stream(path, [], MessageProto, MessageProto)
-                    print(*[push.message_id async for push in pushes])
-                    continue
-                async with ConnectionServiceStub(channel).open_stream() as stream:
-                    await stream.send_request()
-                    print(*[push.message_id async for push in stream])
-                    await stream.end()
+                path, requests = "/orbit.shared.ConnectionService/OpenStream", [MessageProto(message_id=7)]
+                replies = ServiceStub(channel)._stream_stream(path, requests, MessageProto, MessageProto)
+                try:
+                    print(*[reply.message_id async for reply in replies])
+                except ConfigurationError:
+                    print("refused")
 
 anyio.run(main, backend="trio")
-if stub == "own":  # an asyncio loop that the call had created would now be reported as unclosed
-    asyncio.run(asyncio.sleep(0))
-    gc.collect()
 """
 
 
-@pytest.mark.parametrize("stub", ["own", "betterproto"])
-@pytest.mark.parametrize(("when", "warnings"), [("early", 0), ("late", 1)])
-def test_late_import_warns_once_and_calls_that_only_listen_work(when, warnings, stub):
-    words = output_of(PROGRAM, when, stub, warnings="error" if stub == "own" else "ignore")
-    assert words[-2:] == ["-1", "-1"]
-    assert " ".join(words).count("import the stubs before you open the channel") == warnings
+@pytest.mark.parametrize(("package", "results"), [("installed", ["7", "7"]), ("hidden", ["refused", "7"])])
+def test_a_late_import_sends_its_requests_or_fails_one_call(package, results):
+    assert output_of(PROGRAM, package, warnings="ignore") == results

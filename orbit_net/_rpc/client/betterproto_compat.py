@@ -19,7 +19,8 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from functools import partial, wraps
+from functools import cache, partial, wraps
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self
 
 from grpclib.const import Cardinality
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.call import ClientStream
 
 
-_MODULES = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
+MODULES = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
 _MARK = "__orbit_net__"
 
 
@@ -44,14 +45,28 @@ def install() -> None:
     """Patch the stub base classes of betterproto and betterproto2 so that streaming calls work on asyncio and trio.
 
     Only packages that are already imported are patched. Idempotent and cheap. Every channel calls it when it is created
-    and opened; call it yourself only if the stubs are imported after that.
+    and opened; on asyncio, call it yourself if the stubs are imported after that.
     """
-    for name in _MODULES:
-        module = sys.modules.get(name)
-        # Do not import them here: both are optional.
-        if module is not None and not hasattr(getattr(module.ServiceStub, "_stream_stream", None), _MARK):
-            with suppress(AttributeError):  # a version with other methods keeps them
-                _replace(module.ServiceStub)
+    for name in unpatched():
+        with suppress(AttributeError):  # a version with other methods keeps them
+            _replace(sys.modules[name].ServiceStub)
+
+
+@cache
+def install_all() -> None:
+    """Import and patch the packages that are installed. Trio needs this, since an unpatched stub sends nothing."""
+    for name in MODULES:
+        with suppress(ImportError):
+            import_module(name)
+    install()
+
+
+def unpatched() -> list[str]:
+    """Return the names of the imported modules whose stubs are not patched."""
+    imported = (name for name in MODULES if sys.modules.get(name) is not None)
+    return [
+        name for name in imported if not hasattr(getattr(sys.modules[name].ServiceStub, "_stream_stream", None), _MARK)
+    ]
 
 
 def _replace(stub: Any) -> None:

@@ -19,7 +19,7 @@ from orbit_net._base.validation import Timeout, capable, instance, invalid_argum
 from orbit_net._rpc.client import betterproto_compat as compat
 from orbit_net._rpc.client.balancer.pick_first import PickFirst
 from orbit_net._rpc.client.balancer.plan import Plan, connection_limit
-from orbit_net._rpc.client.betterproto_forks import warn_of_forks
+from orbit_net._rpc.client.betterproto_forks import prepare_for_trio
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.call_context import CallContext
 from orbit_net._rpc.client.config.method_table import MethodTable
@@ -373,7 +373,7 @@ class Channel(compat.CallMaker, Openable):
         compat.install()
         with detached():  # its tasks may outlive a handler that opens it
             self._owner.open_nowait()
-            warn_of_forks()
+            prepare_for_trio()
             self._owner.start_soon(self.run)
         self.attach(self._owner)
         return self
