@@ -47,6 +47,8 @@ class NodeService(OrbitConnectionService):
     ``status`` returns the node's status. Without ``security``, ``inquiry`` verifies the statuses that peers announce.
     """
 
+    _runs_users_code = False  # actors run in tasks of their own
+
     def __init__(
         self,
         node_id: NodeId,

@@ -1,6 +1,6 @@
 """Cancels the ``invoke`` callbacks of a stream once, as :mod:`orbit_net._rpc.cancellation` does a handler.
 
-Only a service with ``cancellation="once"`` on asyncio uses this. It costs each invocation a second cancel scope.
+Only a server with ``cancellation="once"`` on asyncio uses this. It costs each invocation a second cancel scope.
 """
 
 from __future__ import annotations

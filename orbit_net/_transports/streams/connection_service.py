@@ -22,7 +22,7 @@ from functools import partial
 from inspect import isawaitable
 from math import inf
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 from grpclib.const import Status
@@ -126,10 +126,10 @@ class OrbitConnectionService(ConnectionServiceBase):
         max_unanswered: Memory limit in bytes for the unanswered invocations of all peers together. Results that wait
             for their reader are counted separately.
         security: Authenticates nodes and authorizes invocations.
-        cancellation: How a running ``invoke`` is cancelled on asyncio if its client leaves or the server closes.
-            "anyio": at every await outside a shielded scope, as always on trio. "once": as by ``Task.cancel()``, so
-            that its cleanup can await for up to ``ServerSettings.cleanup_timeout``.
     """
+
+    _runs_users_code = True
+    """Whether an invocation's task runs a callback, which is then cancelled by ``ServerSettings.cancellation``."""
 
     def __init__(
         self,
@@ -140,14 +140,11 @@ class OrbitConnectionService(ConnectionServiceBase):
         max_message: int = 4_000_000,
         max_unanswered: int = MOST_UNANSWERED,
         security: ClusterSecurity | None = None,
-        cancellation: Literal["once", "anyio"] = "anyio",
     ) -> None:
         if not isinstance(node_id, NodeId):
             raise invalid_argument("node_id", node_id, 'a NodeId, such as NodeId("a")')
         instance("security", security, ClusterSecurity)
         whole("max_unanswered", max_unanswered, 1)
-        if cancellation not in ("once", "anyio"):
-            raise invalid_argument("cancellation", cancellation, "one of once, anyio")
         self._cluster_tls = security and security.tls
         self.exposed = None if security is not None else _EXPOSED
         """The warning that a server logs if unauthenticated peers can reach this service, or None."""
@@ -158,7 +155,6 @@ class OrbitConnectionService(ConnectionServiceBase):
         self._budget = Budget(max_unanswered)
         self._max_in_flight = max_in_flight
         self._max_message = max_message
-        self._cancels_once = cancellation == "once"
         self._size_warnings = LogRateLimiter(OUTAGE)
         self._drop_warnings = LogRateLimiter(OUTAGE)
         self._pause_warnings = LogRateLimiter(OUTAGE)
@@ -175,8 +171,9 @@ class OrbitConnectionService(ConnectionServiceBase):
         require_own_server(stream)
         current_task = current_backend().asyncio_task
         callbacks = None
-        if self._cancels_once and current_task is not None:
-            callbacks = Callbacks(current_task, stream._call_state.context.settings.cleanup_timeout)
+        settings = stream._call_state.context.settings
+        if settings.cancellation == "once" and current_task is not None and self._runs_users_code:
+            callbacks = Callbacks(current_task, settings.cleanup_timeout)
         async with TaskOwner("a stream") as tasks:
             start: Callable[..., None] = tasks.start_soon
             if callbacks is not None:

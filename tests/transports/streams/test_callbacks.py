@@ -10,7 +10,7 @@ import pytest
 from orbit_net._base.aio.short_tasks import SHARE_AFTER
 from orbit_net.actors import OrbitConnectionService, current_message
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError, RpcError
+from orbit_net.errors import RpcError
 from orbit_net.model import AddressableReference, AddressableReferenceConverter, NodeId, StringKey
 from orbit_net.proto.orbit.shared import InvocationRequestProto, MessageContentProto, MessageProto
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
@@ -31,9 +31,9 @@ def invocation(number):
 
 
 @asynccontextmanager
-async def opened(invoke, settings=None, **options):
+async def opened(invoke, **settings):
     """Yield a server, and a stream that has sent it one invocation."""
-    async with Server([OrbitConnectionService(NodeId("a"), invoke, **options)], settings=settings) as server:
+    async with Server([OrbitConnectionService(NodeId("a"), invoke)], settings=ServerSettings(**settings)) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(target) as channel, ConnectionServiceStub(channel).open_stream() as stream:
             await stream.send_message(invocation(1))
@@ -61,18 +61,17 @@ class Transfer:
 
 
 @pytest.mark.parametrize("cause", ["client leaves", "server closes"])
-@pytest.mark.parametrize("of_server", ["anyio", "once"])
-@pytest.mark.parametrize("options", [{}, {"cancellation": "anyio"}, {"cancellation": "once"}], ids=str)
-async def test_cleanup_can_await_only_with_once_on_asyncio(options, of_server, cause, anyio_backend_name, caplog):
+@pytest.mark.parametrize("options", [{}, {"cancellation": "anyio"}], ids=str)
+async def test_cleanup_can_await_only_with_once_on_asyncio(options, cause, anyio_backend_name, caplog):
     transfer = Transfer()
-    async with opened(transfer, ServerSettings(cancellation=of_server), **options) as (server, stream):
+    async with opened(transfer, **options) as (server, stream):
         await stream.send_message(invocation(2))
         await until(lambda: transfer.started == 2)
         if cause == "server closes":
             server.close()
             await until(lambda: len(transfer.ended) == 2)
         await stream.cancel()
-    may_await = options.get("cancellation") == "once" and anyio_backend_name == "asyncio"
+    may_await = not options and anyio_backend_name == "asyncio"
     assert transfer.ended == ["rolled back" if may_await else "interrupted"] * 2
     assert not caplog.records
 
@@ -80,7 +79,7 @@ async def test_cleanup_can_await_only_with_once_on_asyncio(options, of_server, c
 @only_asyncio
 async def test_cleanup_that_hangs_is_cancelled_after_the_cleanup_timeout(anyio_backend, caplog):
     transfer = Transfer(anyio.sleep_forever)
-    async with opened(transfer, ServerSettings(cleanup_timeout=0.01), cancellation="once") as (_, stream):
+    async with opened(transfer, cleanup_timeout=0.01) as (_, stream):
         await until(lambda: transfer.started)
         await stream.cancel()
     assert transfer.ended == ["interrupted"]
@@ -155,11 +154,6 @@ async def test_callback_ends_alike_early_and_late_in_a_stream(earlier, cause, ca
             await stream.cancel()
     assert steps == (["OpenStream", "finished", last] if cause == "server drains" else ["OpenStream", last])
     assert not caplog.records
-
-
-def test_unknown_rule_is_rejected():
-    with pytest.raises(ConfigurationError, match="cancellation is 'twice'"):
-        OrbitConnectionService(NodeId("a"), Transfer(), cancellation="twice")
 
 
 def from_the_manual(name, **names):
