@@ -34,6 +34,7 @@ async def ends(side, *interceptors):
         await call.send_request()
         await until(lambda: streams)
         yield (call, streams[0]) if side == "client" else (streams[0], call)
+        await call.aclose()
 
 
 def start(tasks, function, *arguments):

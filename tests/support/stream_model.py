@@ -14,7 +14,7 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net.client import ChannelSettings
-from orbit_net.errors import RpcError
+from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.server import ServerSettings, current_call
 from orbit_net.status import Status
 from support.echo import Echo
@@ -53,7 +53,12 @@ class Side:
 
     async def send(self, stream, size):
         message = self.message(size)
-        await stream.send_message(message)
+        try:
+            await stream.send_message(message)
+        except LocalProtocolError:
+            if not stream.answered:
+                raise
+            return
         self.sent.append(message[:8])
 
     def note(self, message):
@@ -186,7 +191,9 @@ async def run_client(stub, number, plan):
         except RpcError as error:
             plan.reported = error.status
         return
-    with suppress(RpcError, Failed), anyio.CancelScope() as scope:
+    has_listened = any(step == "receive" for step, *_ in side.steps)
+    is_blind = side.ending == "exit" and not plan.half_closes and not has_listened
+    with suppress(RpcError, Failed, *[LocalProtocolError] * is_blind), anyio.CancelScope() as scope:
         if side.ending in ("drop", "collect in a thread", "aclose"):
             holder = [call()]
             await talk(holder[0])

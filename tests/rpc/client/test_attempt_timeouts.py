@@ -72,7 +72,7 @@ async def pooled(service, config=None, headers="first-request", **options):
         network.serve(WHERE, server.serve_stream)
         options.setdefault("connector", network.connect)
         async with ConnectionPool(config, codec=RawCodec(), **options) as pool:
-            yield pool, EchoStub(await pool.get_connection(WHERE))
+            yield pool, EchoStub(await pool.get_connection(WHERE), retry=True)
             await until(lambda: not any(len(channel.timers) for channel in pool.channels))
         server.close()
         await network.close()

@@ -354,7 +354,7 @@ async def test_completed_call_keeps_reporting_end_of_stream_after_close(config):
         await assert_no_leaks(server, channel)
 
 
-async def test_send_after_ok_status_is_dropped_until_close_then_raises_cancelled():
+async def test_send_after_ok_status_is_refused_and_after_close_raises_cancelled():
     async def script(peer):
         await peer.accept()
         frame = await peer.read(HeadersFrame)
@@ -366,7 +366,8 @@ async def test_send_after_ok_status_is_dropped_until_close_then_raises_cancelled
             await call.send_request()
             assert await call.recv_message() == b"done"
             assert await call.recv_message() is None
-            await call.send_message(b"dropped")
+            with pytest.raises(LocalProtocolError, match="not sent"):
+                await call.send_message(b"refused")
         for operation in (lambda: call.send_message(b"late"), call.end):
             with pytest.raises(RpcError) as raised:
                 await operation()

@@ -189,6 +189,7 @@ async def test_deadline_removes_a_call_queued_for_a_free_stream():
             assert raised.value.status is Status.DEADLINE_EXCEEDED
             assert raised.value.message.startswith("Deadline exceeded; the call was waiting for a free stream")
             assert not channel.subchannel.waiting
+            await first.aclose()
         await assert_no_leaks(server, channel)
 
 

@@ -361,7 +361,7 @@ async def test_client_on_end_hook_gets_server_status_or_cancelled_if_abandoned(h
     async with in_memory(Failing(), interceptors=[watching]) as (server, channel, stub):
         if how == "leave":
             async with stub.chat() as call:
-                await call.send_message(b"x")
+                await call.send_request()
             expected = ("CANCELLED", "the call was closed before it ended")
         elif how == "status":
             with pytest.raises(RpcError):

@@ -303,7 +303,7 @@ async def test_pool_retries_as_configured_and_counts_one_request():
     config = TransportConfig(retry_attempts=2, retry_backoff_initial=0.001)
     async with pooled(Failing(), config) as (pool, _):
         with pytest.raises(RpcError):
-            await (await stub_of(pool)).unary(b"x")
+            await (await stub_of(pool)).unary(b"x", retry=True)
         stats = await pool.get_stats()
     assert attempts == [0, 1, 2]
     assert (stats.total_requests, stats.total_errors) == (1, 1)

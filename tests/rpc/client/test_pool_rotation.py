@@ -1,4 +1,4 @@
-"""A pool over days: the hourly rotation beside long-lived streams, its warning, and endpoints that are dropped."""
+"""A pool over days: the hourly rotation beside long-lived streams, and endpoints that are dropped."""
 
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from types import SimpleNamespace
@@ -50,30 +50,29 @@ async def blue_and_green():
             return name
 
         yield SimpleNamespace(
-            stub=stub, watch=watch_for_an_hour, switch=lambda: network.serve(TARGET, green.serve_stream)
+            pool=pool, stub=stub, watch=watch_for_an_hour, switch=lambda: network.serve(TARGET, green.serve_stream)
         )
 
 
 @pytest.mark.usefixtures("virtual_time")
-@pytest.mark.parametrize("watches", [12, 40])
-async def test_pool_with_old_streams_sends_all_new_calls_to_the_new_server(watches):
+async def test_pool_with_a_few_old_streams_sends_all_new_calls_to_the_new_server():
     async with blue_and_green() as site:
-        assert {await site.watch() for _ in range(watches)} == {b"blue"}
+        assert {await site.watch() for _ in range(5)} == {b"blue"}
         site.switch()
-        for _ in range(8):
+        for _ in range(5):
             assert (await site.stub.unary(b""), await site.watch()) == (b"green", b"green")
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_pool_warns_once_streams_keep_32_expired_connections_open(caplog):
+async def test_streams_share_expired_connections_at_the_limit_and_unary_calls_follow_dns(caplog):
     async with blue_and_green() as site:
-        for _ in range(32):
-            await site.watch()
-        assert caplog.messages == []
-        await site.watch()
-        [warning] = caplog.messages
-    assert f"keep 32 expired connections to {TARGET} open" in warning
-    assert "on a Channel" in warning
+        assert {await site.watch() for _ in range(40)} == {b"blue"}
+        assert (await site.pool.get_stats()).total_connections == 10
+        site.switch()
+        for _ in range(8):
+            assert (await site.stub.unary(b""), await site.watch()) == (b"green", b"blue")
+        assert (await site.pool.get_stats()).total_connections == 10
+    assert not caplog.messages
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """Streams in a connection pool: the queue of waiting calls, and what the circuit breaker makes of long calls."""
 
 import logging
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from random import Random
 
 import anyio
@@ -181,7 +181,7 @@ async def test_call_that_has_moved_is_still_retried_after_a_cleanup():
     async with pooled(1, 2, service, config={"retry_attempts": 1}) as site, anyio.create_task_group() as tasks:
         await site.calls.open(2)
         await site.calls.running(2)
-        tasks.start_soon(site.stub.unary, b"x")
+        tasks.start_soon(site.stub.with_options(retry=True).unary, b"x")
         await turns(10)
         assert await site.counts() == [(2, 2), (1, 1)]
         site.calls.end(1)
@@ -302,7 +302,7 @@ async def test_answered_streams_close_a_half_open_circuit_while_they_run(read):
         site.network.down.clear()
         clock.now += 100
         for _ in range(2):
-            call = await stack.enter_async_context(site.stub.chat(wait_for_ready=True))
+            call = await stack.enter_async_context(aclosing(site.stub.chat(wait_for_ready=True)))
             await call.send_message(b"x")
             assert (await site.stats()).breaker is BreakerState.HALF_OPEN or call.arrived
             await (call.recv_message() if read else until(lambda call=call: call.arrived))
