@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
+from orbit_net._base.log.rate_limit import KeyedLogRateLimiter
 from orbit_net._rpc.codec.codec import MessageCodec, decode_steps
 from orbit_net._rpc.http2.peer_timeouts import StallBudget
 from orbit_net._rpc.server.node_tokens import NodeTokens
@@ -108,7 +108,6 @@ class ServerContext:
     health: list[Any] = field(default_factory=list)
     """The server's health services, each a ``HealthReporter``."""
     stalls: StallBudget = field(default_factory=StallBudget)
-    skipped_handlers: LogRateLimiter = field(default_factory=lambda: LogRateLimiter(OUTAGE))
     """Limits the warnings about interceptors that neither continue a streaming call nor answer it."""
     truncated_errors: KeyedLogRateLimiter = field(default_factory=KeyedLogRateLimiter)
     """Limits the log of errors that exceed the client's limit, by method and dropped part."""

@@ -148,20 +148,12 @@ async def test_node_with_an_expired_lease_counts_as_stopped_until_renewed():
     assert seen[1:] == [("a", NodeStatus.ACTIVE)]
 
 
-def test_by_tags_warns_of_a_class_as_key_and_still_places_its_actors(caplog):
-    class Account:
-        pass
-
-    by_tags({"Account": {"zone": "b"}})
-    assert not caplog.records
-    directory = StaticNodeResolver(NODES, placement=by_tags({Account: {"zone": "b"}}))
-    assert "by_tags() ignores the key" in caplog.text
-    assert directory.cached_owner(KEYS[0]) is not None
-
-
-def test_by_tags_warns_of_a_list_of_tags(caplog):
-    by_tags({"Account": ["fast"]})
-    assert "'Account': give its tags as a mapping" in caplog.text
+@pytest.mark.parametrize(
+    ("required", "cause"), [({int: {"zone": "b"}}, "name of an actor type"), ({"Account": ["fast"]}, "a mapping")]
+)
+def test_by_tags_refuses_a_rule_that_it_cannot_apply(required, cause):
+    with pytest.raises(ConfigurationError, match=cause):
+        by_tags(required)
 
 
 def test_by_tags_warns_only_of_the_types_that_no_node_hosts(caplog):

@@ -187,7 +187,7 @@ async def test_attempt_that_timed_out_unobserved_is_retried_on_next_receive():
     service = Hanging(silent=1)
     async with pooled(service) as (pool, _):
         connection = await pool.get_connection(WHERE)
-        async with connection.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes) as call:
+        async with connection.request("/test.Echo/Unary", Cardinality.UNARY_UNARY, bytes, bytes, retry=True) as call:
             await call.send_message(b"x", end=True)
             await anyio.sleep(3 * LIMIT)
             assert len(service.began) == 1

@@ -13,7 +13,7 @@ from orbit_net.client import (
     RetryPolicy,
     ServiceConfig,
 )
-from orbit_net.errors import RpcError
+from orbit_net.errors import LocalProtocolError, RpcError
 from orbit_net.status import Status
 from support.echo import Echo, RawCodec
 from support.memory import in_memory

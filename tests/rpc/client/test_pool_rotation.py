@@ -71,7 +71,7 @@ async def test_streams_share_expired_connections_at_the_limit_and_unary_calls_fo
         site.switch()
         for _ in range(8):
             assert (await site.stub.unary(b""), await site.watch()) == (b"green", b"blue")
-        assert (await site.pool.get_stats()).total_connections == 10
+        assert (await site.pool.get_stats()).total_connections == 11  # with that of the last unary call
     assert not caplog.messages
 
 

@@ -17,6 +17,7 @@ from hashlib import blake2b
 from types import FunctionType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from orbit_net._base.validation import invalid_argument
 from orbit_net.model import AddressableReference, NodeInfo, NodeStatus
 
 if TYPE_CHECKING:
@@ -36,8 +37,8 @@ Placement: TypeAlias = Callable[[AddressableReference, NodeInfo], bool]
 def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
     """Return an actor placement policy that restricts actor types to the nodes with given tags.
 
-    The keys are the names of actor types. Any other key, such as a class, restricts nothing and logs a warning.
-    So does a name that no node hosts when the first actor of an unrestricted type is placed.
+    The keys are the names of actor types. A name that no node hosts logs a warning when the first actor of an
+    unrestricted type is placed.
 
     Example::
 
@@ -46,14 +47,14 @@ def by_tags(required: Mapping[str, Mapping[str, str]]) -> Placement:
     keys: Iterable[object] = required if isinstance(required, dict) else ()  # a lazy mapping may not list its keys
     for key in keys:
         if not isinstance(key, str):
-            _log.warning("by_tags() ignores the key %r: use the name of the actor type, as a string", key)
-        elif not hasattr(required[key], "items"):
-            _log.warning("by_tags() cannot place the actor type %r: give its tags as a mapping of names to values", key)
+            raise invalid_argument("a key of by_tags()", key, "the name of an actor type, as a str")
+        if not hasattr(required[key], "items"):
+            raise invalid_argument(f"by_tags()[{key!r}]", required[key], "a mapping of tag names to values")
 
     def allows(reference: AddressableReference, info: NodeInfo) -> bool:
         return info.capabilities.has_tags(required.get(reference.addressable_type, {}))
 
-    vars(allows)[_UNCHECKED] = {key for key in keys if isinstance(key, str)}
+    vars(allows)[_UNCHECKED] = set(keys)
     return allows
 
 
