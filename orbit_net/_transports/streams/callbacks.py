@@ -41,9 +41,15 @@ class Callbacks:
         assert outer is not None
         steps = in_steps(function(*args), int, int)
         self._running[inner] = (self._current_task(), steps), outer
+        has_returned = False
         try:
             with inner:
                 await steps
+                has_returned = True
+        except RuntimeError:
+            # The callback has left a scope of its own open. The exit of the outer scope fails too, and that is logged.
+            if not has_returned:
+                raise
         except anyio.get_cancelled_exc_class():
             if inner not in self._cancellations:
                 raise

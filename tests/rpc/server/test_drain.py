@@ -158,6 +158,7 @@ async def test_call_arriving_during_drain_is_notified_and_health_is_not_serving(
         site.server._context.drain.start()
         await call.send_message(b"x")
         await until(lambda: service.heard == [True, True])
+        await call.aclose()
 
 
 def connect(stack, address):

@@ -2,7 +2,7 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 import anyio
 import pytest
@@ -98,13 +98,14 @@ async def test_interceptor_that_answers_ok_first_still_runs_the_handler():
 
 @every_protocol
 @pytest.mark.parametrize("is_intended", [False, True])
-async def test_empty_stream_from_an_interceptor_is_logged_unless_it_sends_the_status(protocol, is_intended, caplog):
+async def test_empty_stream_from_an_interceptor_fails_unless_it_sends_the_status(protocol, is_intended, caplog):
     async def interceptor(call, proceed):
         if is_intended:
             await call.send_trailing_metadata()
 
     async with serving(Echo(), protocol=protocol, interceptors=[interceptor]) as stub:
-        assert [reply async for reply in stub.count(b"1")] == []
+        with nullcontext() if is_intended else pytest.raises(RpcError, match="UNKNOWN"):
+            assert [reply async for reply in stub.count(b"1")] == []
     assert ("await next(call)" in caplog.text) != is_intended
 
 

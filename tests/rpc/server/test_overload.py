@@ -211,12 +211,12 @@ async def test_pool_retries_few_of_the_calls_that_were_shed(status, sign):
         connect = MemoryConnector(tasks, server.serve_stream)
         async with ConnectionPool(codec=RawCodec(), connector=lambda _: connect()) as pool:
             stub = EchoStub(await pool.get_connection("server:1"))
-            assert await burst(partial(stub.unary, b""), 50) == {status: 50}
+            assert await burst(partial(stub.unary, b"", retry=True), 50) == {status: 50}
     assert 50 < len(attempts) < 65
 
 
 @pytest.mark.parametrize("cause", ["overload", "fixed limit"])
-async def test_only_overload_sends_its_trailer_and_that_is_no_metadata(cause):
+async def test_a_trailer_that_is_no_metadata_tells_overload_from_a_fixed_limit(cause):
     class Shedding(Echo):
         async def unary(self, request):
             raise current_call()._call_state.shed_error()
@@ -228,7 +228,7 @@ async def test_only_overload_sends_its_trailer_and_that_is_no_metadata(cause):
             await call.send_message(b"")
             assert await status_of(call.recv_message) is Status.RESOURCE_EXHAUSTED
             trailers = call._call.stream.trailers
-        assert (trailers.get(b"orbit-overloaded") is not None) == (cause == "overload")
+        assert trailers.get(b"orbit-overloaded") == (b"1" if cause == "overload" else b"0")
         assert "orbit-overloaded" not in call.trailing_metadata
 
 

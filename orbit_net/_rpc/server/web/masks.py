@@ -121,7 +121,8 @@ def _read(schema: ApiSchema, request: str, update: Update, value: Any) -> tuple[
     leaves = [
         each.removeprefix(prefix) for each in _leaves(schema, request, value, (), skipped) if each.startswith(prefix)
     ]
-    return {path for path in leaves if not _is_option(schema, update, path)}, skipped
+    name = request.rpartition(".")[2]
+    return {path for path in leaves if not _is_option(schema, update, path)}, [name + each for each in skipped]
 
 
 def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...], skipped: list[str]) -> Iterator[str]:
@@ -129,13 +130,19 @@ def _leaves(schema: ApiSchema, message: str, value: Any, outer: tuple[str, ...],
         return  # the JSON reader reports it
     for name, inner in value.items():
         if (field := schema.field(message, name)) is None:
-            skipped.append(f"{message} has no field {quoted(name)}")
+            skipped.append(f"{_below(outer)}: unknown field {quoted(name)}")
         elif field.has_fields and inner:
             yield from _leaves(schema, field.target, inner, (*outer, field.name), skipped)
         elif field.type == "enum" and (unknown := _unknown_name(schema, field, inner)) is not None:
-            skipped.append(f"{field.name}: {quoted(unknown)} is not a value of the enum {field.target}")
+            skipped.append(
+                f"{_below((*outer, field.name))}: {quoted(unknown)} is not a value of the enum {field.target}"
+            )
         else:
             yield ".".join((*outer, field.name))
+
+
+def _below(names: tuple[str, ...]) -> str:
+    return "".join(f".{name}" for name in names)
 
 
 def _unknown_name(schema: ApiSchema, field: Field, value: Any) -> str | None:

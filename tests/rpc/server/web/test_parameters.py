@@ -142,9 +142,9 @@ async def test_only_a_patch_without_a_mask_gets_one_from_its_body(line, body, pa
 @pytest.mark.parametrize(
     ("target", "body", "cause"),
     [
-        ("/v1/products/a", {"displayName": "a", "stat": 1}, "no field 'stat'"),
-        ("/v1/products/a", {"origin": {"citi": "b"}}, "no field 'citi'"),
-        ("/v1/products", {"product": {"state": 1}, "updateMsk": "name"}, "no field 'updateMsk'"),
+        ("/v1/products/a", {"displayName": "a", "stat": 1}, "unknown field 'stat'"),
+        ("/v1/products/a", {"origin": {"citi": "b"}}, "unknown field 'citi'"),
+        ("/v1/products", {"product": {"state": 1}, "updateMsk": "name"}, "unknown field 'updateMsk'"),
         ("/v1/products", {"product": {"stat": 1}, "updateMask": "state"}, "would clear state"),
         ("/v1/products/a?updateMask=displayName", {"displayNam": "a"}, "would clear display_name"),
         ("/v1/products/a?updateMask=origin", {"origin": {"citi": "b"}}, "would clear origin"),

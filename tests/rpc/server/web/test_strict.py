@@ -35,9 +35,10 @@ async def test_an_unknown_name_gets_400_with_its_path():
             assert text in response.json["message"]
 
 
-async def test_unknown_names_are_ignored_by_default():
+async def test_unknown_names_are_ignored_by_default_except_in_a_patch():
     async with web_client("http1", shop()) as client:
-        assert [(await send(client, line, body)).status for line, body, _ in UNKNOWN] == [200] * len(UNKNOWN)
+        for line, body, _ in UNKNOWN:
+            assert (await send(client, line, body)).status == (400 if line.startswith("PATCH") else 200)
 
 
 async def test_known_names_and_system_parameters_pass():
