@@ -293,6 +293,7 @@ async def test_drain_lets_an_overdue_job_finish():
         await stream.send_message(job(1, "run", 5, 1, timeout_ms=1_000))
         await drain_after(2, site.server)
         assert jobs.finished == [1]
+        await stream.aclose()
 
 
 async def test_job_that_is_withdrawn_before_it_starts_does_not_run():

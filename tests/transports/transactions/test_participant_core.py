@@ -115,7 +115,12 @@ def test_2pc_participant_votes_no_and_logs_nothing_if_an_operation_cannot_be_app
         # Neither the kind of a failure, nor its text, nor the state in it.
         ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "crash")], A),
         ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "full disk")], A),
-        ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "odd")], A),
+        (
+            "Account/a failed: Account.apply() returned a state that would not come back from JSON as it is: "
+            "Object of type set is not JSON serializable",
+            [TransactionOperation("1", A, "odd")],
+            A,
+        ),
         ("the transaction has no operation for Account/a", [], A),
         (
             "the actor type 'Ship' is not registered as a participant",
