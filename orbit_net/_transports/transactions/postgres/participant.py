@@ -110,7 +110,7 @@ def settings_of(participant: PostgresParticipant) -> Settings:
 
 
 def _custom_names(given: Iterable[str]) -> tuple[str, ...]:
-    names = tuple(several(given))
+    names: tuple[Any, ...] = tuple(several(given))
     if not all(isinstance(name, str) and _CUSTOM_NAME.fullmatch(name) for name in names):
         raise invalid_argument("custom_settings", given, "a list of names with a dot, such as ['app.region']")
     return names
