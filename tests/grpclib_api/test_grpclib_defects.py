@@ -458,7 +458,8 @@ async def test_client_resets_an_abandoned_call_with_cancel(how):
         if how == "scope":
             scope.cancel()
         assert (await peer.read(RstStreamFrame)).error_code == ErrorCodes.CANCEL
-        with pytest.raises(grpclib.GRPCError) if how == "deadline" else nullcontext():
+        error = {"deadline": grpclib.GRPCError, "leave": grpclib.exceptions.ProtocolError}.get(how)
+        with pytest.raises(error) if error else nullcontext():
             await answer.get()
 
 
