@@ -93,6 +93,20 @@ def encode_command(command: RaftCommand) -> bytes:
         raise EncodeError(f"the command cannot be written as JSON: {error}") from error
 
 
+def check_user_command(command: UserCommand) -> None:
+    """Raise :class:`EncodeError` if ``command`` has the encoding of one of Raft's own commands."""
+    value = command.value
+    if isinstance(value, dict):
+        is_reserved = len(value) == 1 and next(iter(value)) in _KNOWN
+    else:
+        is_reserved = isinstance(value, str) and value == "HeartBeat"
+    if is_reserved:
+        raise EncodeError(
+            f"cannot propose this UserCommand: the text HeartBeat, and an object whose only key is one of "
+            f"{', '.join(_KNOWN)}, would arrive as Raft's own commands. Wrap the value, as in {{'text': value}}"
+        )
+
+
 def decode_command(data: bytes) -> RaftCommand:
     """Decode a Raft command. Raises :class:`DecodeError` for invalid JSON, or a known command with wrong fields."""
     try:

@@ -63,8 +63,8 @@ class RaftConsensus(Openable):
         security: Mutual authentication of the nodes. The transport and the server use it too.
 
     Raises:
-        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, or the storage is missing or cannot
-            work, for example because ``persist`` is ``async def``.
+        ConfigurationError: ``cluster_nodes`` is not empty and lacks ``node_id``, the storage is missing, or the
+            storage or the state machine cannot work, for example because a method is missing or is ``async def``.
 
     Example::
 
@@ -197,8 +197,9 @@ class RaftConsensus(Openable):
                 storage has failed, the error is also a :class:`StorageError`.
             StorageError: If it is no :class:`OutcomeUnknown`, the command had not left this node.
             RaftError: The node had already stopped.
-            ConfigurationError: The node was not started, or its state machine cannot work, for example because
-                ``apply`` is ``async def``. The command was not appended.
+            EncodeError: The command is no JSON value, has the form of one of Raft's own, or is unknown to the node's
+                plain :class:`KeyValueStore`. It was not appended.
+            ConfigurationError: The node was not started, or has no state machine. The command was not appended.
         """
         if isinstance(command, NodeJoin):
             return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)

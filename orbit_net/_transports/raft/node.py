@@ -26,7 +26,7 @@ from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
 from orbit_net._transports.raft.applying.applier import restore_at_start
 from orbit_net._transports.raft.applying.waiters import Applied, Conditions
-from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, UserCommand, encode_command
+from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, UserCommand, check_user_command, encode_command
 from orbit_net._transports.raft.core.cluster_id import with_latest_id
 from orbit_net._transports.raft.core.log import EntryId, RaftLog
 from orbit_net._transports.raft.core.membership import Membership
@@ -47,7 +47,13 @@ from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
 from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
 from orbit_net._transports.raft.snapshots.intake import SnapshotIntake
-from orbit_net._transports.raft.state_machine import NO_STATE_MACHINE, NoStateMachine, is_incremental, why_unusable
+from orbit_net._transports.raft.state_machine import (
+    NO_STATE_MACHINE,
+    NoStateMachine,
+    check_state_machine,
+    companion_of_apply,
+    is_incremental,
+)
 from orbit_net._transports.raft.storage.contract import persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
@@ -205,6 +211,8 @@ class RaftNode:
                 "a Raft node with a state machine needs storage=, or acknowledged writes are lost at a restart: pass "
                 "storage=DurableStorage(folder), or storage=MemoryStorage() if that is intended"
             )
+        if state_machine is not None:
+            check_state_machine(state_machine)
         self.node_id = node_id
         self.config = config
         self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
@@ -219,7 +227,7 @@ class RaftNode:
         self.witnesses: Collection[NodeId] | None = None
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self.leader_listeners = self._notifications.listeners
-        self._cannot_apply = None if state_machine is None else why_unusable(state_machine)
+        self._check_known: Callable[[UserCommand], None] | None = companion_of_apply(state_machine, "_check_known")
         self._lacks_machine = state_machine is None
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._random = random
@@ -354,11 +362,13 @@ class RaftNode:
     async def propose(self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True) -> Applied:
         """Replicate a command that changes no members, and return once it has been applied on this node."""
         try:
-            if self._cannot_apply is not None:
-                raise ConfigurationError(self._cannot_apply)
             driver = self._here()
-            if self._lacks_machine and isinstance(command, UserCommand):
-                raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
+            if isinstance(command, UserCommand):
+                if self._lacks_machine:
+                    raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
+                check_user_command(command)
+                if self._check_known is not None:
+                    self._check_known(command)
             if forward and self._forwarder is not None:
                 return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
             return Applied(

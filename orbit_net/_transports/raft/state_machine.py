@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, runtime_checkable
 
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.public import set_module
 from orbit_net._transports.raft.commands import UserCommand
-from orbit_net.errors import ConfigurationError, StateMachineFailed
+from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net.model import NodeId
-
-_log: Final = logging.getLogger("orbit_net.raft")
 
 NO_STATE_MACHINE: Final = "this Raft node has no state machine, so it cannot %s: pass state_machine= on every member"
 
@@ -95,17 +92,10 @@ def check_state_machine(machine: object) -> None:
     implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
 
 
-def why_unusable(machine: object) -> str | None:
-    """Return why ``machine`` could not apply commands, if that is certain, and log it.
-
-    It is not an error yet: a cluster that only elects a leader never needs ``apply``.
-    """
-    try:
-        check_state_machine(machine)
-    except ConfigurationError as error:
-        _log.warning("this Raft node will reject every proposal: %s", error)
-        return str(error)
-    return None
+def companion_of_apply(machine: object, name: str) -> Any:
+    """Return a built-in state machine's method ``name``, or None if it has none or its ``apply`` is overridden."""
+    owner = next((each for each in (machine, *type(machine).__mro__) if "apply" in getattr(each, "__dict__", ())), None)
+    return getattr(machine, name, None) if name in getattr(owner, "__dict__", ()) else None
 
 
 def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:

@@ -12,7 +12,7 @@ from anyio.lowlevel import checkpoint
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._transports.raft.key_value import store as keyvalue
 from orbit_net.errors import EncodeError
-from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue
+from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
 from support.raft_in_memory import A, memory_cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
@@ -53,6 +53,24 @@ async def test_key_that_is_no_string_is_refused_for_a_store_with_its_own_apply_t
     async with node_with(Own()) as node:
         with pytest.raises(EncodeError, match="key of type int"):
             await ReplicatedKeyValue(node).put(1042, "paid")
+
+
+@pytest.mark.parametrize("value", [{"put": {"key": "k", "value": 1}}, {"Put": {"key": "k"}}, {"Delete": {"key": 1}}, 5])
+async def test_command_that_a_plain_store_would_ignore_is_refused(value):
+    async with node_with(KeyValueStore()) as node:
+        last_index = node.status().last_index
+        with pytest.raises(EncodeError, match="would ignore it"):
+            await node.propose(UserCommand(value))
+        assert node.status().last_index == last_index
+
+
+async def test_store_with_its_own_apply_gets_its_own_commands():
+    class Own(KeyValueStore):
+        def apply(self, index, command):
+            return "pong" if command == UserCommand("ping") else super().apply(index, command)
+
+    async with node_with(Own()) as node:
+        assert (await node.propose(UserCommand("ping"))).result == "pong"
 
 
 @dataclass

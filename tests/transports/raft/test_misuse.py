@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net.errors import ConfigurationError, OutcomeUnknown, RaftError, StorageError
+from orbit_net.errors import ConfigurationError, EncodeError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig, RaftConsensus, StateMachine, UserCommand
 
@@ -102,21 +102,20 @@ class WithoutIndex(Ledger):
         ("folder", "str, which lacks"),
     ],
 )
-async def test_unusable_state_machine_elects_a_leader_but_rejects_proposals(machine, reason, caplog):
-    async with RaftConsensus(NODE, [NODE], state_machine=machine, storage=MemoryStorage()) as consensus:
-        assert "will reject every proposal" in caplog.text
-        await lead(consensus)
-        index = await consensus.read_index()
-        with pytest.raises(ConfigurationError, match=reason):
-            await consensus.propose(UserCommand(1))
-        assert await consensus.read_index() == index
+async def test_unusable_state_machine_is_refused_by_the_constructor(machine, reason):
+    with pytest.raises(ConfigurationError, match=reason):
+        RaftConsensus(NODE, [NODE], state_machine=machine, storage=MemoryStorage())
 
 
-async def test_members_can_be_changed_although_apply_is_async():
-    async with RaftConsensus(NODE, [NODE], state_machine=Asynchronous(), storage=MemoryStorage()) as consensus:
+@pytest.mark.parametrize("value", ["HeartBeat", {"ElectLeader": {"key": "a"}}, {"NodeJoin": 1}, {"NodeLeave": None}])
+async def test_user_command_in_the_form_of_a_raft_command_is_refused(value):
+    ledger = Ledger()
+    async with RaftConsensus(NODE, [NODE], state_machine=ledger, storage=MemoryStorage()) as consensus:
         await lead(consensus)
-        index = await consensus.read_index()
-        assert await consensus.add_node(PEER, "unix:absent", learner=True) > index
+        with pytest.raises(EncodeError, match="Raft's own commands"):
+            await consensus.propose(UserCommand(value))
+        await consensus.propose(UserCommand({"text": value}))
+    assert ledger.entries == [UserCommand({"text": value})]
 
 
 async def test_transport_of_another_node_is_reported(caplog):

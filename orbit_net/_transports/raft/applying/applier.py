@@ -4,8 +4,6 @@ Unusual state machines are treated as follows:
 
 - ``apply`` calls ``consensus.close()``: no later command is applied. If it then raises, its own command does not count
   as applied either.
-- ``apply`` is missing, is a generator or is an ``async def``: a warning when the node is created. It takes part in
-  elections, but ``propose`` raises ``ConfigurationError``.
 - A decorator hides an ``async def apply``: ``propose`` raises ``RaftError``, and the command has no effect.
 
 The nodes without the proposer log an exception of ``apply`` as a warning, because it may be a bug that only they have.
@@ -34,7 +32,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateL
 from orbit_net._base.validation import shown
 from orbit_net._transports.raft.commands import decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
-from orbit_net._transports.raft.state_machine import is_incremental
+from orbit_net._transports.raft.state_machine import companion_of_apply, is_incremental
 from orbit_net.errors import RaftError, StateMachineFailed
 
 if TYPE_CHECKING:
@@ -253,8 +251,8 @@ def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, N
     That is ``apply`` as a generator, which yields the work done since its last step. The key space has it, because
     one command can delete millions of keys.
     """
-    owner = next((each for each in (machine, *type(machine).__mro__) if "apply" in getattr(each, "__dict__", ())), None)
-    return getattr(machine, "_apply_steps", None) if "_apply_steps" in getattr(owner, "__dict__", ()) else None
+    steps: Callable[[int, Any], Generator[int, None, Any]] | None = companion_of_apply(machine, "_apply_steps")
+    return steps
 
 
 def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None, None, None]:

@@ -65,6 +65,18 @@ class KeyValueStore:
                 return True
         return None
 
+    def _check_known(self, command: UserCommand) -> None:
+        """Raise :class:`EncodeError` for a command that :meth:`apply` would ignore. Raft calls this at a proposal."""
+        match command.value:
+            case {"Put": {"key": str(), "value": _}} | {"Delete": {"key": str()}}:
+                return
+            case {"CompareAndSet": {"key": str(), "expected": _, "value": _}}:
+                return
+        raise EncodeError(
+            "cannot propose this UserCommand: a KeyValueStore would ignore it. Write through ReplicatedKeyValue, or "
+            "override apply() in a subclass for commands of your own"
+        )
+
     def snapshot(self) -> bytes:
         """Return all values as one JSON object. Raft uses :meth:`snapshot_pieces`, unless a subclass overrides this."""
         return json.dumps(dict(self.values)).encode()
