@@ -54,7 +54,7 @@ from orbit_net._transports.raft.state_machine import (
     companion_of_apply,
     is_incremental,
 )
-from orbit_net._transports.raft.storage.contract import persist
+from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
@@ -218,7 +218,7 @@ class RaftNode:
         self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self.storage: Storage = MemoryStorage() if storage is None else storage
         self.replies = ReplyRouter()
-        self.snapshots = SnapshotIntake(config.max_snapshot, getattr(storage, "directory", None))
+        self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))
         self.recognition = PeerAuthenticator(node_id, security)
         self.events = EventNotifier(node_id, handlers)
         self.driver: Driver | None = None

@@ -62,8 +62,8 @@ class IncrementalStateMachine(Protocol):
     def snapshot_pieces(self) -> Iterator[bytes]:
         """Return the current state in chunks of about 1 MB.
 
-        Freeze the state before returning, or in a generator before the first ``yield``, because commands are applied
-        during the iteration. They wait only for the first 0.5 s and 64 MiB of a generator.
+        If this method contains ``yield``, commands wait until it has ended. If it returns an iterator, they are applied
+        during the iteration, so freeze the state before returning.
         """
         ...
 

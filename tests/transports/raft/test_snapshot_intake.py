@@ -10,7 +10,7 @@ import pytest
 
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.snapshots import intake as snapshot_intake
-from orbit_net._transports.raft.snapshots.intake import ReceivedState
+from orbit_net._transports.raft.snapshots.spool import Spool
 from orbit_net._transports.raft.storage.encoding import encode_membership
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, RpcError
@@ -113,14 +113,14 @@ async def test_incoming_snapshot_is_spooled_to_disk_and_a_second_one_is_rejected
 @needs_proc
 async def test_aborted_snapshot_transfer_leaves_no_temporary_file(tmp_path, monkeypatch, end):
     monkeypatch.setattr(snapshot_intake, "_SILENCE", 0.2 if end == "silent" else HANG)
-    written = ReceivedState.write
+    written = Spool.write
 
     def write(state, piece):
         if end == "no room" and state.size:
             raise OSError(28, "No space left on device")
         written(state, piece)
 
-    monkeypatch.setattr(ReceivedState, "write", write)
+    monkeypatch.setattr(Spool, "write", write)
     async with node(tmp_path, max_snapshot=4 * MIB) as (member, stub, options):
 
         async def pieces():
@@ -182,7 +182,7 @@ async def test_snapshot_with_an_invalid_header_gets_invalid_argument(tmp_path, f
 
 def test_received_snapshot_supports_concurrent_readers(tmp_path):
     for size in (10, 3 * MIB):
-        state = ReceivedState(tmp_path)
+        state = Spool(tmp_path)
         state.write(bytes(range(10)))
         state.write(b"x" * size)
         one, other = iter(state), iter(state)

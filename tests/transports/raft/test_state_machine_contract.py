@@ -129,32 +129,32 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
             await cluster.stop(B)
 
 
-@pytest.mark.parametrize("limit", ["_MAX_PAUSE", "_MAX_BUFFER"])
-async def test_long_generator_lets_commands_continue_and_is_stored(limit, db, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr(f"orbit_net._transports.raft.snapshots.reader.{limit}", 0)
+async def test_generator_that_outgrows_memory_contains_no_later_command(db, tmp_path, caplog):
+    padding = [b" " * 700_000] * 5
 
     class Long(Lazy):
         def snapshot_pieces(self):
-            frozen = self.total
-            while self.total == frozen:
-                yield b" "
-            yield b"%d" % frozen
+            yield from padding
+            yield b"%d" % self.total
 
     async with memory_cluster((), config=COMPACTING) as cluster:
-        storage = DurableStorage(tmp_path)
+        storage, backup = DurableStorage(tmp_path), []
         raft = await lead(cluster, Long(db), storage=storage)
         await write_until(raft, lambda: storage.snapshot.index)
-        index, pieces = await node_of(raft).take_snapshot()
-        written = (await raft.propose(UserCommand(1))).index - 1
-        assert int(b"".join(pieces)) == index - 1
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(write_until, raft, lambda: backup)
+            index, pieces = await node_of(raft).take_snapshot()
+            await raft.propose(UserCommand(1))  # a slow client of a backup stops no command
+            backup += pieces
+        assert b"".join(backup) == b"".join(padding) + b"%d" % (index - 1)
+        written = raft.status().applied - 1
         await cluster.stop(A)
         await lead(cluster, Lazy(db), storage=DurableStorage(tmp_path))
         assert cluster.machines[A].total == written
-    assert "too long for commands to wait" in caplog.text
     assert "failed to" not in caplog.text
 
 
-async def test_commands_do_not_wait_for_the_disk_to_store_a_generator(db, tmp_path, caplog):
+async def test_commands_do_not_wait_for_the_disk_to_store_a_generator(db, tmp_path):
     entered, released, excess = threading.Event(), threading.Event(), []
 
     class SlowDisk(DurableStorage):
@@ -171,7 +171,6 @@ async def test_commands_do_not_wait_for_the_disk_to_store_a_generator(db, tmp_pa
         released.set()
         await until(lambda: excess)
     assert not any(excess)
-    assert "too long" not in caplog.text
 
 
 async def test_bare_yield_fails_the_snapshot_instead_of_truncating_it(db, caplog):

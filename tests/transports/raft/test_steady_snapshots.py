@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 from orbit_net._transports.common.wal import stuck_writes
-from orbit_net._transports.raft.snapshots.intake import ReceivedState
+from orbit_net._transports.raft.snapshots.spool import Spool
 from orbit_net.raft import InstallSnapshot, Membership, MemoryStorage, Snapshot, UserCommand
 from support.raft_in_memory import CONFIG, A, B, Ledger, in_no_time, memory_cluster
 
@@ -57,7 +57,7 @@ async def take_own(cluster, disk):
 
 async def receive_the_leaders(cluster, disk):
     node = await cluster.start(A, [], storage=disk, state_machine=Large())
-    data = ReceivedState(None)
+    data = Spool(None)
     data.write(b" " * PIECES * PIECE)
     node.receive(InstallSnapshot(1, str(B), str(A), Snapshot(9, 1, Membership.of([str(B)]), data)))
 

@@ -25,7 +25,7 @@ from orbit_net._transports.raft.snapshots.compactor import Compactor
 from orbit_net._transports.raft.snapshots.intake import with_progress
 from orbit_net._transports.raft.snapshots.reader import SnapshotReader
 from orbit_net._transports.raft.snapshots.restore_notice import RestoreNotice
-from orbit_net._transports.raft.storage.contract import persist
+from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.writer import StorageWriter
 from orbit_net.errors import (
@@ -278,7 +278,7 @@ class Driver:
 
     def read_snapshot(self) -> SnapshotReader:
         """Start a snapshot of the state machine at the applied index."""
-        return SnapshotReader(self._machine, self._applier)
+        return SnapshotReader(self._machine, self._applier, directory_of(self._storage))
 
     def forget(self, waiter: PendingRequest) -> None:
         """Drop the waiter of an abandoned proposal. The proposal may still be applied."""

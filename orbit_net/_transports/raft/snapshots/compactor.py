@@ -21,6 +21,7 @@ from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.raft.core.messages import Snapshot
 from orbit_net._transports.raft.snapshots.reader import SnapshotReader
+from orbit_net._transports.raft.storage.contract import directory_of
 from orbit_net._transports.raft.storage.writer import as_storage_error
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ class Compactor:
         term = log.term(applier.index)
         assert term is not None
         try:
-            reader = SnapshotReader(self._machine, applier)
+            reader = SnapshotReader(self._machine, applier, directory_of(self._storage))
         except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
             reraise_fatal(error)
             self._log_failure(applier.index, error)

@@ -5,16 +5,14 @@ from __future__ import annotations
 import logging
 from contextlib import contextmanager
 from dataclasses import replace
-from tempfile import SpooledTemporaryFile
-from threading import Lock
 from typing import TYPE_CHECKING, Final
-from weakref import finalize
 
 import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.threads import run_to_completion
+from orbit_net._transports.raft.snapshots.spool import PIECE, Spool
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
@@ -26,47 +24,14 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.raft")
 
-_IN_MEMORY: Final = 1_048_576
-"""Snapshots up to this many bytes stay in memory."""
-_PIECE: Final = 262_144
 _SILENCE: Final = 10.0
 """Seconds without a chunk after which the transfer is aborted, so that another leader can send its snapshot."""
-
-
-class ReceivedState:
-    """Received snapshot data, in an anonymous temporary file in ``directory``.
-
-    It can be iterated repeatedly and from any thread.
-    """
-
-    def __init__(self, directory: Path | None) -> None:
-        self.size = 0
-        place = None if directory is None else str(directory)
-        self._file: SpooledTemporaryFile[bytes] = SpooledTemporaryFile(_IN_MEMORY, dir=place)  # noqa: SIM115
-        self._lock = Lock()
-        self.close = finalize(self, self._file.close)
-        """Delete the file. This also happens when the object is garbage collected."""
-
-    def write(self, piece: bytes) -> None:
-        """Append a chunk. All writes must precede the first read. May block."""
-        self._file.write(piece)
-        self.size += len(piece)
-
-    def __iter__(self) -> Iterator[bytes]:
-        for start in range(0, self.size, _PIECE):
-            with self._lock:  # the storage and the state machine read concurrently
-                self._file.seek(start)
-                piece = self._file.read(_PIECE)
-            yield piece
-
-    def __repr__(self) -> str:
-        return f"<ReceivedState of {self.size} bytes>"
 
 
 class _ReportedState:
     """Received snapshot data that calls ``report`` before each piece."""
 
-    def __init__(self, state: ReceivedState, report: Callable[[], None]) -> None:
+    def __init__(self, state: Spool, report: Callable[[], None]) -> None:
         self._state = state
         self._report = report
 
@@ -78,7 +43,7 @@ class _ReportedState:
 
 def with_progress(snapshot: Snapshot, report: Callable[[], None]) -> Snapshot:
     """Return a snapshot that calls ``report`` as it is read. The data of a program's own transport keeps its type."""
-    if not isinstance(snapshot.data, ReceivedState):
+    if not isinstance(snapshot.data, Spool):
         return snapshot
     return replace(snapshot, data=_ReportedState(snapshot.data, report))
 
@@ -104,12 +69,12 @@ class SnapshotIntake:
 
     async def take(
         self, chunk: SnapshotChunkProto | None, chunks: AsyncIterator[SnapshotChunkProto], wanted: Callable[[], bool]
-    ) -> ReceivedState:
+    ) -> Spool:
         """Receive the snapshot that starts with ``chunk``. Stops early if ``wanted()`` becomes false.
 
         Raises :class:`GRPCError`, and discards the data, if it is too large or the sender stalls.
         """
-        state, unwritten = ReceivedState(self._directory), bytearray()
+        state, unwritten = Spool(self._directory), bytearray()
         try:
             while chunk is not None and wanted():
                 unwritten += chunk.data
@@ -117,7 +82,7 @@ class SnapshotIntake:
                     text = f"the snapshot exceeds {self._limit} bytes (raft.max_snapshot)"
                     raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
                 chunk = await _next(chunks)
-                if chunk is None or len(unwritten) >= _PIECE:  # a switch to a thread costs more than a small chunk
+                if chunk is None or len(unwritten) >= PIECE:  # a switch to a thread costs more than a small chunk
                     await run_to_completion(state.write, bytes(unwritten))
                     unwritten.clear()
         except OSError as error:

@@ -2,10 +2,8 @@
 
 A snapshot that contains a later command has that command applied twice after a restore. So the call of ``snapshot`` or
 ``snapshot_pieces`` must capture the state. The call of a generator function runs none of its code, and any of its steps
-may read the live state. The applier is therefore paused while such a generator is read into memory.
-
-That pause is bounded, and never includes the time of a disk or a client. A generator that has frozen its state may be
-arbitrarily long, and must not make proposals time out. It looks like one that has not, so both get a warning.
+may read the live state. The applier is therefore paused until such a generator has ended. Its pieces go to a temporary
+file meanwhile, so the pause never includes a sync of the storage or the time of a backup's client.
 """
 
 from __future__ import annotations
@@ -19,11 +17,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from anyio.lowlevel import checkpoint
 
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
+from orbit_net._transports.raft.snapshots.spool import IN_MEMORY, Spool
 from orbit_net._transports.raft.state_machine import is_incremental
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from orbit_net._transports.raft.applying.applier import Applier
     from orbit_net._transports.raft.state_machine import AnyStateMachine, StateMachine
@@ -33,10 +34,6 @@ _log: Final = logging.getLogger("orbit_net.raft")
 _PIECE: Final = 1_048_576
 _READ_AHEAD: Final = 2
 """Pieces read at once. An iterator may capture the state only in its first step, or after a header."""
-_MAX_PAUSE: Final = 0.5
-"""Seconds for which a generator may run while commands wait: a tenth of the default proposal timeout."""
-_MAX_BUFFER: Final = 67_108_864
-"""Bytes of a generator that are held in memory: as much as the log may have before it is compacted."""
 _BATCH: Final = 0.01
 """Seconds of reading after which other tasks run, as in the applier."""
 
@@ -45,16 +42,18 @@ class SnapshotReader:
     """An iterator over the pieces of the state at ``index``. Use and close it on the event loop.
 
     Create it only while the applier is between entries, and await :meth:`read_ahead` before iterating. It raises the
-    state machine's exceptions.
+    state machine's exceptions. A large generator is spooled in ``directory``.
     """
 
-    def __init__(self, machine: AnyStateMachine, applier: Applier) -> None:
+    def __init__(self, machine: AnyStateMachine, applier: Applier, directory: Path | None) -> None:
         self.index = applier.index
         self.size = 0
         """Bytes read so far."""
         self._applier = applier
-        self._pieces, self._may_be_live = _begin(machine)
+        self._directory = directory
+        self._pieces, self._may_be_live = begin_snapshot(machine)
         self._pauses_applier = False
+        self._spooled: Iterator[bytes] = iter(())
         self._ahead = deque(islice(iter(self._read, None), _READ_AHEAD))
         if self._may_be_live:
             self._pauses_applier = True
@@ -64,25 +63,17 @@ class SnapshotReader:
         return self
 
     def __next__(self) -> bytes:
-        piece = self._ahead.popleft() if self._ahead else self._read()
+        piece = next(self._spooled, None)
+        if piece is None:
+            piece = self._ahead.popleft() if self._ahead else self._read()
         if piece is None:
             raise StopIteration
         return piece
 
     def _read(self) -> bytes | None:
         """Return the state machine's next piece, or None at the end."""
-        if self._may_be_live and self._applier.index != self.index:
-            self._may_be_live = False  # warn once
-            _log.warning(
-                "the generator snapshot_pieces() is too long for commands to wait. Unless it has frozen the state, "
-                "the Raft snapshot at index %d contains later commands, and a restore applies them twice. Make it a "
-                "plain method that freezes the state and returns an iterator",
-                self.index,
-            )
         try:
-            piece = next(self._pieces)
-            if not isinstance(piece, bytes):
-                raise TypeError(f"snapshot_pieces() must yield bytes, not {type(piece).__name__}")
+            piece = checked_piece(next(self._pieces))
         except StopIteration:
             self.close()
             return None
@@ -93,21 +84,25 @@ class SnapshotReader:
         return piece
 
     async def read_ahead(self) -> None:
-        """Read a generator into memory until it ends or reaches a limit, and then resume the applier."""
-        spent = 0.0  # without the time of other tasks, which must not end the pause for a small state
+        """Read a generator to its end, which resumes the applier. Raises :class:`OSError` if the disk is full."""
+        spool: Spool | None = None
         batch_start = monotonic()
         try:
-            while self._pauses_applier and self.size < _MAX_BUFFER and spent < _MAX_PAUSE:
+            while self._pauses_applier:
                 if (piece := self._read()) is not None:
                     self._ahead.append(piece)
-                if (elapsed := monotonic() - batch_start) >= _BATCH:
-                    spent += elapsed
+                if self.size - (0 if spool is None else spool.size) > IN_MEMORY:
+                    spool = spool or Spool(self._directory)
+                    await run_to_completion(spool.write, b"".join(self._ahead))
+                    self._ahead.clear()
+                elif monotonic() - batch_start >= _BATCH:
                     await checkpoint()
                     batch_start = monotonic()
         except BaseException:
             self.close()
             raise
-        self._resume()
+        if spool is not None:
+            self._spooled = iter(spool)  # the file is deleted with this iterator
 
     def _resume(self) -> None:
         if self._pauses_applier:
@@ -123,7 +118,14 @@ class SnapshotReader:
             _log.error("failed to close the Raft snapshot at index %d", self.index, exc_info=error)
 
 
-def _begin(machine: AnyStateMachine) -> tuple[Iterator[object], bool]:
+def checked_piece(piece: object) -> bytes:
+    """Return a piece of a snapshot. Raises :class:`TypeError` unless it is bytes."""
+    if not isinstance(piece, bytes):
+        raise TypeError(f"snapshot_pieces() must yield bytes, not {type(piece).__name__}")
+    return piece
+
+
+def begin_snapshot(machine: AnyStateMachine) -> tuple[Iterator[object], bool]:
     """Return the pieces of a snapshot, and whether the body of the state machine's method has yet to run."""
     if is_incremental(machine):
         pieces = iter(machine.snapshot_pieces())

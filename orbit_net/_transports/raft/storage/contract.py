@@ -10,6 +10,7 @@ from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
+    from pathlib import Path
 
     from orbit_net._transports.raft.core.messages import Entry, HardState
     from orbit_net._transports.raft.storage.memory import Storage
@@ -39,3 +40,8 @@ def persist(
     """Write to ``storage``. Raises :class:`TypeError` if its method has only returned a coroutine or a generator."""
     write: Callable[..., object] = storage.persist
     completed("persist()", write(hard_state, snapshot, entries))
+
+
+def directory_of(storage: object) -> Path | None:
+    """Return the folder for the temporary files of a node with ``storage``, or None for that of the system."""
+    return getattr(storage, "directory", None)

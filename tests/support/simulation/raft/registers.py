@@ -11,7 +11,7 @@ __all__ = ["Refused", "Registers", "SlowRegisters", "digest"]
 _STEP = 0.02
 """Seconds that a piece of a slow snapshot takes: long enough for the snapshot's reader to let other tasks run."""
 _MOST_STEPS = 40
-"""Pieces of the slowest snapshot, which outlasts the half second for which commands wait."""
+"""Pieces of the slowest snapshot."""
 
 
 class Refused(Exception):
@@ -60,10 +60,10 @@ class SlowRegisters(Registers):
         self._host = host
 
     def snapshot_pieces(self):
-        yield self.snapshot()
         for _ in range(self._host.world.random.randrange(_MOST_STEPS)):
             self._host.spend(_STEP)
             yield b" "
+        yield self.snapshot()
 
     def restore_pieces(self, pieces):
         self.restore(b"".join(pieces))
