@@ -1,11 +1,13 @@
 """Taking, storing, sending and restoring large snapshots without blocking the node."""
 
 import copy
+import gc
 import json
 import os
 import pickle
 import subprocess
 import sys
+import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -108,6 +110,53 @@ def test_copy_of_a_copy_on_write_dict_has_its_own_keys_and_the_attributes_of_a_s
     other = copy.copy(values)
     other["b"] = 2
     assert (dict(values), dict(other), other.version) == ({"a": 1}, {"a": 1, "b": 2}, 7)
+
+
+def contents(parts):
+    return {key: value for part in parts for key, value in part.items()}
+
+
+def test_frozen_views_are_unaffected_by_changes_inside_a_value():
+    values, account = CopyOnWriteDict(), {"entries": [1]}
+    values["ann"] = account
+    first = [part for part in values.freeze() if part]  # only the shards are kept
+    values["ann"]["entries"].append(2)
+    second, third = values.freeze(), values.freeze()
+    values.pop("ann")["entries"].append(3)
+    assert account == {"entries": [1, 2, 3]}
+    assert contents(first) == {"ann": {"entries": [1]}}
+    assert contents(second) == contents(third) == {"ann": {"entries": [1, 2]}}
+
+
+def test_value_is_copied_once_for_a_view_and_never_without_one():
+    copies = []
+
+    class Counted:
+        def __deepcopy__(self, memo):
+            copies.append(self)
+            return Counted()
+
+    values = CopyOnWriteDict()
+    values.update(read=Counted(), unread=Counted())
+    view = values.freeze()
+    assert "unread" in values
+    assert [values["read"]] == [values["read"]] == copies
+    del view
+    gc.collect()
+    assert values["unread"] not in copies
+
+
+def test_value_that_cannot_be_copied_fails_the_snapshot_and_not_the_read():
+    values, value = CopyOnWriteDict(), [threading.Lock()]
+    values["ann"] = value
+    view = values.freeze()
+    assert values["ann"] is value
+    with pytest.raises(TypeError, match="give its class a __deepcopy__"):
+        repr(view)
+
+
+def test_frozen_shards_are_pickled_as_plain_dicts():
+    assert {type(part) for part in pickle.loads(pickle.dumps(CopyOnWriteDict().freeze()))} == {dict}
 
 
 def test_copy_on_write_dict_copies_one_small_partition_for_a_write_after_a_snapshot():

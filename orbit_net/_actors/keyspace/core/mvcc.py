@@ -11,7 +11,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.keyspace.core.changes import CompactChanges, keys_of
 from orbit_net._actors.keyspace.core.errors import COMPACTED, FUTURE_REVISION
-from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict
+from orbit_net._transports.raft.key_value.copy_on_write import ShardedDict
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class MvccStore:
         """The uncommitted changes of the current command."""
         self.busy = False
         """Whether a command is in progress: its changes are incomplete, or observers have not seen all of them."""
-        self.keys: CopyOnWriteDict[bytes, list[KeyValue]] = CopyOnWriteDict()
+        self.keys: ShardedDict[bytes, list[KeyValue]] = ShardedDict()
         """The versions of each key, the oldest first. The keys of a large deletion share a tombstone without a key."""
         self._live = SortedKeys()
         self._dead = SortedKeys()

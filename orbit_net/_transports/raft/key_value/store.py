@@ -12,7 +12,7 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.raft.commands import UserCommand
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict
+from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, peek
 from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net.errors import ConfigurationError, EncodeError
 
@@ -59,7 +59,7 @@ class KeyValueStore:
             case UserCommand({"Delete": {"key": str(key)}}):
                 return self.values.pop(key, None)
             case UserCommand({"CompareAndSet": {"key": str(key), "expected": expected, "value": value}}):
-                if self.values.get(key) != expected:
+                if peek(self.values, key) != expected:
                     return False
                 self.values[key] = value
                 return True
@@ -213,14 +213,14 @@ class ReplicatedKeyValue:
         self._check_machine()
         # A deposed leader may not know it yet and have stale data, so confirm leadership with a majority first.
         await self._raft.read_index()
-        value = self._store.values.get(key)
+        value = peek(self._store.values, key)
         if type(value) not in _CONTAINERS:
             return value
         # One heartbeat round confirms many reads. Their copies take turns, so that they do not delay the next round.
         queue = current_fair_queue()
         if queue.is_full(LARGE):
             await queue.wait(ReplicatedKeyValue, LARGE)  # one source for all, since a subclass may be unhashable
-            value = self._store.values.get(key)  # a subclass of the store may change a value in place
+            value = peek(self._store.values, key)  # a subclass of the store may change a value in place
         return _detached(value)
 
     def _propose(self, command: dict[str, Any]) -> Awaitable[Applied]:
