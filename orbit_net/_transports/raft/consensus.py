@@ -161,8 +161,8 @@ class RaftConsensus(Openable):
         changes of members and leadership transfers raise :class:`ConfigurationError`.
 
         Raises :class:`StorageError`, or :class:`ConfigurationError` if ``transport`` lacks a method of
-        :class:`RaftTransport`, the log is another node's, or a new group has strings for its IDs. In all cases nothing
-        has been started.
+        :class:`RaftTransport`, the log is another node's, or a new group has strings for its IDs. An error of the state
+        machine's snapshot or restore is raised as it is. In all cases nothing has been started.
         """
         await self._node.start(transport)
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -46,6 +46,7 @@ from orbit_net._transports.raft.sending.basic_messages import completed_request
 from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_calls
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
 from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
+from orbit_net._transports.raft.snapshots.initial_state import read_initial_state, take_initial_state
 from orbit_net._transports.raft.snapshots.intake import SnapshotIntake
 from orbit_net._transports.raft.state_machine import (
     NO_STATE_MACHINE,
@@ -78,6 +79,8 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.transport import MessageTransport, RaftTransport, UnaryTransport
     from orbit_net.security import ClusterSecurity
 
+T = TypeVar("T")
+
 _GAP_ADVICE: Final = (
     "To recover it from the other nodes, start this node with an empty storage and cluster_nodes=[]. "
     "For an EmbeddedNode, remove the folder raft in its data"
@@ -94,7 +97,7 @@ def recover(
     random: Random,
     objection: str | None = None,
 ) -> tuple[RaftCore, Iterable[bytes] | None]:
-    """Load ``storage``, and return the core and the data to restore ``machine`` from, if there is a snapshot. Blocks.
+    """Load ``storage``, and return the core and the data to restore ``machine`` from, if any is stored. Blocks.
 
     ``first`` is the initial membership, which counts until the log has an entry. Raises :class:`StorageError`, or
     :class:`ConfigurationError` if the log is another node's, or is new and there is an ``objection`` to ``first``.
@@ -116,8 +119,11 @@ def recover(
         persist(storage, hard_state if stored.empty else None, snapshot, ())
     data = None
     if snapshot.index:
-        # What is needed in one piece is read here, off the event loop.
-        data = snapshot.data if is_incremental(machine) else [b"".join(snapshot.data)]
+        data = snapshot.data
+    elif has_entries and not isinstance(machine, NoStateMachine):
+        data = read_initial_state(snapshot.data, where=storage)
+    if data is not None and not is_incremental(machine):
+        data = [b"".join(data)]  # what is needed in one piece is read here, off the event loop
     log = RaftLog(*with_latest_id(snapshot, stored.entries), log_id=stored.log_id)
     return RaftCore(node, log, hard_state, config=config, random=random), data
 
@@ -312,15 +318,21 @@ class RaftNode:
             random=self._random,
             objection=objection,
         )
-        if type(storage) is MemoryStorage:  # a subclass may block
-            # Virtual time would pass during the wait for a thread, and a test's other nodes would hold elections.
-            await checkpoint()
-            core, data = load()
-        else:
-            core, data = await run_watched(storage, load, is_bulk=True)
+        core, data = await self._in_storage(load)
         if data is not None:
             await restore_at_start(machine, data)
+        elif not (core.log.last_index or self._lacks_machine):
+            initial = replace(core.log.snapshot, data=await take_initial_state(machine, directory_of(storage)))
+            # With the hard state: this write may be the first, and the log must still be known as new afterwards.
+            await self._in_storage(partial(persist, storage, core.hard_state, initial, ()))
         return core
+
+    async def _in_storage(self, work: Callable[[], T]) -> T:
+        if type(self.storage) is not MemoryStorage:  # a subclass may block
+            return await run_watched(self.storage, work, is_bulk=True)
+        # Virtual time would pass during the wait for a thread, and a test's other nodes would hold elections.
+        await checkpoint()
+        return work()
 
     async def _run(self, driver: Driver) -> None:
         def max_stall() -> float:

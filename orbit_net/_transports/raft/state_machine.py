@@ -38,7 +38,10 @@ class StateMachine(Protocol):
         ...
 
     def snapshot(self) -> bytes:
-        """Return the whole state as bytes. If this raises, the error is logged and no snapshot is taken."""
+        """Return the whole state as bytes. If this raises, the error is logged and no snapshot is taken.
+
+        A node with an empty log also calls it at its start, which fails if this raises.
+        """
         ...
 
     def restore(self, data: bytes, /) -> None:
@@ -78,17 +81,18 @@ class IncrementalStateMachine(Protocol):
 AnyStateMachine: TypeAlias = StateMachine | IncrementalStateMachine
 
 
-_METHODS: Final = (
-    Method("apply", ("index", "command")),
-    # A log that stays short needs no snapshot.
-    Method("snapshot", is_required=False),
-    Method("restore", ("data",), is_required=False),
+_APPLY: Final = Method("apply", ("index", "command"))
+_METHODS: Final = (_APPLY, Method("snapshot"), Method("restore", ("data",)))
+_INCREMENTAL_METHODS: Final = (
+    _APPLY,
+    Method("snapshot_pieces", is_plain=False),
+    Method("restore_pieces", ("pieces",), is_plain=False),
 )
 
 
 def check_state_machine(machine: object) -> None:
-    """Raise :class:`ConfigurationError` if it is certain that ``machine`` could not apply commands."""
-    methods = _METHODS[:1] if is_incremental(machine) else _METHODS
+    """Raise :class:`ConfigurationError` if it is certain that ``machine`` cannot apply, snapshot or restore."""
+    methods = _INCREMENTAL_METHODS if is_incremental(machine) else _METHODS
     implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
 
 

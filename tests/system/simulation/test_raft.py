@@ -12,7 +12,7 @@ from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
-from support.simulation.raft.variant import LOSSES, NOTICES, SNAPSHOTS, Variant
+from support.simulation.raft.variant import KEPT_STATE, LOSSES, NOTICES, SNAPSHOTS, Variant
 from support.simulation.runs import assert_deterministic
 from support.simulation.violation import InvariantViolation
 
@@ -53,6 +53,13 @@ def test_raft_invariants_hold_with_forwarding(seed, variant):
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
 def test_raft_invariants_hold_with_slow_snapshots(seed):
     assert simulate(seed, variant=SNAPSHOTS.with_slow_snapshots()).ledger.highest > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variant", [KEPT_STATE, Variant().with_kept_state()], ids=["crashes", "all faults"])
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_raft_invariants_hold_with_state_machines_that_outlive_their_nodes(seed, variant):
+    assert simulate(seed, variant=variant).ledger.highest > 20
 
 
 @pytest.mark.slow
@@ -105,6 +112,7 @@ def test_every_raft_mutation_still_applies_to_the_source():
         "an acknowledgement is sent before its sync",
         "half of the members commit",
         "a snapshot is labelled one entry too old",
+        "a restarted node does not restore its initial state",
         "a change before the last one is committed",
         "a forwarded read joins a request in flight",
         "a copy of a forwarded command is appended",

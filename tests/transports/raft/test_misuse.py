@@ -22,7 +22,7 @@ async def later():
 
 
 class Ledger(StateMachine):
-    """Returns a coroutine for the command "defer", and an awaitable of another kind for "task". It lacks restore."""
+    """Returns a coroutine for the command "defer", and an awaitable of another kind for "task"."""
 
     def __init__(self):
         self.entries = []
@@ -38,10 +38,24 @@ class Ledger(StateMachine):
     def snapshot(self):
         return b"state"
 
+    def restore(self, data):
+        self.entries = []
+
 
 class Task:
     def __await__(self):
         return later().__await__()
+
+
+class WithoutRestore(StateMachine):
+    def apply(self, index, command): ...
+
+    def snapshot(self): ...
+
+
+class DeferringRestore(Ledger):
+    def restore(self, data):
+        return later()
 
 
 class AsyncRestore(Ledger):
@@ -98,6 +112,8 @@ class WithoutIndex(Ledger):
         (Generating(), "is a generator function"),
         (Misspelt(), r"lacks apply\(index, command\)"),
         (WithoutIndex(), "has the wrong parameters"),
+        (WithoutRestore(), r"lacks restore\(data\)"),
+        (AsyncRestore(), "AsyncRestore.restore is 'async def'"),
         (Ledger, "pass an instance"),
         ("folder", "str, which lacks"),
     ],
@@ -131,16 +147,15 @@ async def test_other_coroutine_is_a_result_for_the_proposer():
         assert await applied.result is None
 
 
-@pytest.mark.parametrize("kind", [Ledger, AsyncRestore])
-async def test_node_does_not_start_on_a_snapshot_that_restore_has_not_loaded(kind):
+async def test_node_does_not_start_on_a_snapshot_that_restore_has_not_loaded():
     storage = Reopenable()
-    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=kind(), storage=storage) as consensus:
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=DeferringRestore(), storage=storage) as consensus:
         await lead(consensus)
         for number in range(3):
             await consensus.propose(UserCommand(number))
         await anyio.sleep(1)
     assert storage.snapshot.index
-    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=kind(), storage=storage) as consensus:
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=DeferringRestore(), storage=storage) as consensus:
         with pytest.raises(TypeError, match="restore"):
             await lead(consensus)
 

@@ -2,6 +2,7 @@
 
 import copy
 import gc
+import itertools
 import json
 import os
 import pickle
@@ -264,11 +265,10 @@ async def test_large_commands_trigger_a_snapshot_before_the_entry_threshold(monk
 
 
 class Endless(KeyValueStore):
-    """Has a state without an end."""
+    """Has a state without an end, after its first command."""
 
     def snapshot_pieces(self):
-        while True:
-            yield b"x"
+        return itertools.repeat(b"x") if self.values else iter(())
 
 
 @pytest.mark.slow(all_loops=True)

@@ -176,7 +176,7 @@ async def test_commands_do_not_wait_for_the_disk_to_store_a_generator(db, tmp_pa
 async def test_bare_yield_fails_the_snapshot_instead_of_truncating_it(db, caplog):
     class Bare(Lazy):
         def snapshot_pieces(self):
-            yield from (b"1", b"2", None, b"3")
+            yield from (b"1", b"2", None if self.total else b"", b"3")
 
     async with memory_cluster((), config=COMPACTING) as cluster:
         await write_until(await lead(cluster, Bare(db)), lambda: "must yield bytes, not NoneType" in caplog.text)

@@ -27,7 +27,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import clock
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._base.contracts import completed, is_written, not_run
+from orbit_net._base.contracts import completed, not_run
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.validation import shown
 from orbit_net._transports.raft.commands import decode_command
@@ -263,8 +263,6 @@ def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None
             yield from steps
         return
     restore: Callable[[bytes], object] = cast("StateMachine", machine).restore
-    if not is_written(restore):
-        raise TypeError(f"{type(machine).__name__} lacks restore(data), so it cannot load its snapshot")
     completed("restore()", restore(b"".join(data)))
 
 

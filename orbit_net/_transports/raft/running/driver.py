@@ -494,6 +494,10 @@ class Driver:
             self._send = self._restore_notice.send
         if observed.raft is not None:
             self._reporting().logged(ready.entries)
+        # After a crash, a log that is still empty would take the restored state for the initial one.
+        holds_restore = ready.snapshot is not None and not self._applier.index
+        if holds_restore:
+            self._applier.pause()
 
         def write() -> None:
             if ready.snapshot is None:
@@ -505,6 +509,8 @@ class Driver:
 
         def written() -> None:
             self._disk.end_write()
+            if holds_restore:
+                self._applier.resume()
             if observed.raft is not None:
                 self._reporting().stored(ready.entries)
             self._send_all(ready.messages_after_persist)

@@ -34,7 +34,7 @@ _log: Final = logging.getLogger("orbit_net.raft")
 _PIECE: Final = 1_048_576
 _READ_AHEAD: Final = 2
 """Pieces read at once. An iterator may capture the state only in its first step, or after a header."""
-_BATCH: Final = 0.01
+BATCH_SECONDS: Final = 0.01
 """Seconds of reading after which other tasks run, as in the applier."""
 
 
@@ -95,7 +95,7 @@ class SnapshotReader:
                     spool = spool or Spool(self._directory)
                     await run_to_completion(spool.write, b"".join(self._ahead))
                     self._ahead.clear()
-                elif monotonic() - batch_start >= _BATCH:
+                elif monotonic() - batch_start >= BATCH_SECONDS:
                     await checkpoint()
                     batch_start = monotonic()
         except BaseException:

@@ -54,7 +54,8 @@ class Storage(Protocol):
     def persist(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: Sequence[Entry], /) -> None:
         """Durably store Raft's term and vote, a snapshot and log entries, whichever are given.
 
-        A snapshot replaces all stored entries. New entries replace the stored ones at their index and above.
+        A snapshot replaces all stored entries. New entries replace the stored ones at their index and above. A snapshot
+        at index 0 has data too: the state machine's initial state.
         """
         ...
 

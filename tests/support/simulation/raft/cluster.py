@@ -28,6 +28,8 @@ _FIRST_FORWARDING_SEED = 26
 """From here on, the nodes of every second seed forward. Lower seeds must find the bugs of nodes that do not."""
 _FIRST_SLOW_SNAPSHOT_SEED = 26
 """From here on, snapshots take time in every third seed and in ``SNAPSHOTS``. The deliberate bugs have lower seeds."""
+_FIRST_KEPT_STATE_SEED = 26
+"""From here on, the state machines of half of the seeds outlive their nodes."""
 _FIRST_DISK_FAULT_SEED = 100
 """From here on, two seeds in five add failed syncs and hung disks, and one in fifteen has only hung disks."""
 _BUSY = 2_000
@@ -48,6 +50,8 @@ class Cluster:
                 variant = variant.forwarding()
             if seed >= _FIRST_SLOW_SNAPSHOT_SEED and (seed % 3 == 0 or targets_snapshots):
                 variant = variant.with_slow_snapshots()
+            if seed >= _FIRST_KEPT_STATE_SEED and seed % 4 < 2:
+                variant = variant.with_kept_state()
             if seed >= _FIRST_DISK_FAULT_SEED and seed % 5 < 2:
                 variant = variant.with_disk_faults()
             elif seed >= _FIRST_DISK_FAULT_SEED and seed % 15 == 2:
