@@ -1,7 +1,7 @@
 """The keys that a ``ReplicatedKeyValue`` takes, and the cost of its reads to the event loop."""
 
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from uuid import UUID
 
@@ -11,9 +11,9 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._transports.raft.key_value import store as keyvalue
-from orbit_net.errors import EncodeError
+from orbit_net.errors import EncodeError, ProposalDropped
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
-from support.raft_in_memory import A, memory_cluster
+from support.raft_in_memory import CONFIG, A, ForwardingTransport, memory_cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -71,6 +71,53 @@ async def test_store_with_its_own_apply_gets_its_own_commands():
 
     async with node_with(Own()) as node:
         assert (await node.propose(UserCommand("ping"))).result == "pong"
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected", "is_equal"),
+    [
+        (0, False, False),
+        (True, 1.0, False),
+        ({"a": [1]}, {"a": (True,)}, False),
+        ({"a": [False, 1]}, {"a": (False, 1.0)}, True),
+        (None, False, False),
+        (0, 0, True),
+    ],
+)
+async def test_compare_and_set_compares_as_json_does(stored, expected, is_equal):
+    async with node_with(KeyValueStore()) as node:
+        values = ReplicatedKeyValue(node)
+        await values.put("k", stored)
+        assert await values.compare_and_set("k", expected, 9) is is_equal
+        assert await values.get("k") == (9 if is_equal else stored)
+
+
+@pytest.mark.parametrize("forward", [False, True])
+async def test_leader_appends_no_comparison_that_a_concurrent_write_would_mislead(forward):
+    config = replace(CONFIG, forward=forward)
+    async with memory_cluster((), transport=ForwardingTransport, config=config) as cluster:
+        await cluster.start(A, [A], state_machine=KeyValueStore())
+        node = await cluster.leader()
+        values = ReplicatedKeyValue(node)
+        await values.put("k", False)
+        async with anyio.create_task_group() as tasks:
+
+            async def write_then_compare():
+                tasks.start_soon(compare)
+                await values.put("k", 0)
+
+            async def compare():  # as compare_and_set() does after it has read False
+                with pytest.raises(ProposalDropped, match="boolean in place of"):
+                    await node.propose(UserCommand({"CompareAndSet": {"key": "k", "expected": False, "value": 9}}))
+
+            tasks.start_soon(write_then_compare)
+        assert await values.compare_and_set("k", 0, 1)
+
+
+async def test_comparison_in_a_log_of_0_12_0_is_replayed_unchanged():
+    store = KeyValueStore()
+    store.values["k"] = 0
+    assert store.apply(1, UserCommand({"CompareAndSet": {"key": "k", "expected": False, "value": 9}}))
 
 
 @dataclass

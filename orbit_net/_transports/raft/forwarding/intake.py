@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -78,7 +77,7 @@ class ForwardIntake:
     def _append(self, command: bytes, context: Context, received_at: float) -> tuple[int, str]:
         core = self._driver.core
         try:
-            index = core.propose(command, timestamp=time.time_ns() // 1_000_000, context=context)
+            index = self._driver.append(command, context)
         except NotLeader:
             return 0, ""
         except ProposalDropped as error:

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
-from orbit_net._transports.raft.commands import UserCommand
+from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, peek
+from orbit_net._transports.raft.key_value.lookalikes import LookalikeGuard, has_lookalikes, is_lookalike
 from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net.errors import ConfigurationError, EncodeError
 
@@ -76,6 +77,10 @@ class KeyValueStore:
             "cannot propose this UserCommand: a KeyValueStore would ignore it. Write through ReplicatedKeyValue, or "
             "override apply() in a subclass for commands of your own"
         )
+
+    def _new_append_guard(self) -> LookalikeGuard:
+        """Return the check that a Raft leader runs before it appends a command."""
+        return LookalikeGuard(lambda key: peek(self.values, key))
 
     def snapshot(self) -> bytes:
         """Return all values as one JSON object. Raft uses :meth:`snapshot_pieces`, unless a subclass overrides this."""
@@ -199,8 +204,17 @@ class ReplicatedKeyValue:
         return _detached((await self._propose({"Delete": {"key": key}})).result)  # a snapshot may still have it
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
-        """Set a value if the current one equals ``expected`` (None for absent), and return whether it did."""
+        """Set a value if the current one equals ``expected`` (None for absent), and return whether it did.
+
+        As in JSON, a boolean equals no number. An ``expected`` that contains a boolean, 0 or 1 costs a read.
+        """
         _check_key(key)
+        as_json = _read(encode_command(UserCommand(expected)))
+        if has_lookalikes(as_json):
+            self._check_machine()
+            await self._raft.read_index()
+            if is_lookalike(peek(self._store.values, key), as_json):
+                return False
         applied = await self._propose({"CompareAndSet": {"key": key, "expected": expected, "value": value}})
         return bool(applied.result)
 
