@@ -171,7 +171,7 @@ class RaftConsensus(Openable):
 
         Raises:
             StorageError: The storage failed.
-            StateMachineFailed: The state machine's ``apply`` raised it.
+            StateMachineFailed: The state machine's ``apply`` raised it, or raised at a command that a voter applied.
             RaftError: The state machine could not restore a snapshot, or the other members have a different cluster ID.
             ConfigurationError: The node was not started.
         """

@@ -21,6 +21,7 @@ from orbit_net._transports.raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
+from orbit_net._transports.raft.core.outcomes import OutcomeQuery, OutcomeReport
 from orbit_net._transports.raft.core.rejected_messages import HIGHEST
 from orbit_net._transports.raft.forwarding.messages import ForwardRequest, ForwardResponse
 from orbit_net._transports.raft.storage.encoding import (
@@ -38,6 +39,8 @@ from orbit_net.proto.orbit.consensus import (
     ForwardRequestProto,
     ForwardResponseProto,
     LogEntryProto,
+    OutcomeQueryProto,
+    OutcomeReportProto,
     PeerMessageProto,
     TimeoutNowProto,
     VoteRequestProto,
@@ -240,7 +243,7 @@ def snapshot_from_proto(head: SnapshotChunkProto, target: str) -> InstallSnapsho
     return InstallSnapshot(head.term, node_name(head.leader_id), target, snapshot, head.context)
 
 
-def message_to_proto(message: Message | ForwardResponse) -> PeerMessageProto:
+def message_to_proto(message: Message | ForwardResponse | OutcomeReport) -> PeerMessageProto:
     """Encode a message for the ``Exchange`` stream."""
     match message:
         case VoteRequest():
@@ -256,6 +259,8 @@ def message_to_proto(message: Message | ForwardResponse) -> PeerMessageProto:
             return PeerMessageProto(timeout_now=order)
         case ForwardResponse():
             return PeerMessageProto(forward_response=_forward_response_to_proto(message))
+        case OutcomeReport():
+            return PeerMessageProto(outcome_report=_outcome_report_to_proto(message))
         case InstallSnapshot():
             raise DecodeError(
                 "a Raft snapshot cannot be sent on the Exchange message stream: it needs the InstallSnapshot RPC"
@@ -320,6 +325,34 @@ def forward_response_from_proto(message: PeerMessageProto) -> ForwardResponse:
         raise DecodeError("expected the response to a forwarded Raft request")
     outcomes = [(index, response.errors.get(position, "")) for position, index in enumerate(response.indexes)]
     return ForwardResponse(response.session, response.number, outcomes, response.refusal)
+
+
+def outcome_query_to_proto(query: OutcomeQuery) -> PeerMessageProto:
+    """Encode a query about the outcome of an entry for the ``Exchange`` stream."""
+    return PeerMessageProto(outcome_query=OutcomeQueryProto(member_id=query.sender, index=query.index))
+
+
+def outcome_query_from_proto(message: OutcomeQueryProto, target: str) -> OutcomeQuery:
+    """Decode a query addressed to ``target``."""
+    return OutcomeQuery(node_name(message.member_id), target, message.index)
+
+
+def _outcome_report_to_proto(report: OutcomeReport) -> OutcomeReportProto:
+    return OutcomeReportProto(
+        member_id=report.sender,
+        index=report.index,
+        last_index=report.last,
+        known_from=report.known_from,
+        raised=sorted(report.raised),
+    )
+
+
+def outcome_report_from_proto(message: PeerMessageProto, sender: str) -> OutcomeReport:
+    """Decode the response to a query. Raises :class:`DecodeError` unless it is a report from ``sender``."""
+    report = message.outcome_report
+    if report is None or node_name(report.member_id) != sender:
+        raise DecodeError(f"expected a report on the outcomes of Raft entries from {sender}")
+    return OutcomeReport(sender, report.index, report.last_index, report.known_from, frozenset(report.raised))
 
 
 def _entries_to_proto(entries: Sequence[Entry]) -> list[LogEntryProto]:

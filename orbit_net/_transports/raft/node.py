@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
+    from orbit_net._transports.raft.core.outcomes import OutcomeQuery, OutcomeReport
     from orbit_net._transports.raft.forwarding.intake import Reply
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
     from orbit_net._transports.raft.state_machine import AnyStateMachine, RaftEventHandler
@@ -287,6 +288,7 @@ class RaftNode:
         self.driver = Driver(
             core, self.storage, self.state_machine, self.config, send=router.send, changed=self._on_turn
         )
+        self.driver.outcomes.send = getattr(transport, "_query_outcome", None)
         self.transport = sender
         if self.config.forward:
             intake = self._forward_intake = ForwardIntake(self.driver)
@@ -407,8 +409,11 @@ class RaftNode:
         """Wait until the local state machine has applied everything committed before this call; return that index."""
         driver = self.running()
         if forward and self._forwarder is not None:
-            return await self._forwarder.read_index(self.config.limit(timeout))
-        _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
+            index = await self._forwarder.read_index(self.config.limit(timeout))
+        else:
+            _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
+        if driver.is_in_doubt:  # the command that has raised may have left a part of its changes
+            await self.wait_until(lambda: not driver.is_in_doubt, timeout)
         return int(index)
 
     def is_leader(self) -> bool:
@@ -708,6 +713,10 @@ class RaftNode:
         if self._forward_intake is None:  # created on first use, because it runs after every turn
             self._forward_intake = ForwardIntake(self.started())
         self._forward_intake.receive(request, reply)
+
+    def receive_query(self, query: OutcomeQuery, reply: Callable[[OutcomeReport], None]) -> None:
+        """Queue an authenticated node's query about the outcome of an entry."""
+        self.started().outcomes.receive_query(query, reply)
 
     def unreachable(self, node: str) -> None:
         """Report that messages to ``node`` were lost. Called by the transport."""

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._transports.raft.core.messages import Message
+    from orbit_net._transports.raft.core.outcomes import OutcomeQuery
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
     from orbit_net._transports.raft.running.driver import Driver
     from orbit_net.server import ServerStream
@@ -145,7 +146,7 @@ class PeerAuthenticator:
             if not (core.cluster_id.recognizes(number) or core.cluster_id.may_change_to(number) or core.config.trusted):
                 call.limit_messages(_SMALL)
 
-    def check(self, call: ServerStream[Any, Any], message: Message | ForwardRequest) -> Message | None:
+    def check(self, call: ServerStream[Any, Any], message: Message | ForwardRequest | OutcomeQuery) -> Message | None:
         """Authenticate the call as the sender of ``message``, and return None if that succeeds.
 
         Without ``security``, some unverified peers get a normal Raft rejection: for them this returns a harmless
@@ -201,7 +202,7 @@ class PeerAuthenticator:
             if self.security.allow is None and name not in self.members:
                 self._warn_if_unlisted(name)
 
-    def _substitute(self, message: Message | ForwardRequest, *, known: bool) -> Message | None:
+    def _substitute(self, message: Message | ForwardRequest | OutcomeQuery, *, known: bool) -> Message | None:
         """Return a substitute, certain to be rejected, for a candidate with an empty log or a stale leader."""
         assert self._driver is not None
         core = self._driver.core

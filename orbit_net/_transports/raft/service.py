@@ -22,6 +22,7 @@ from orbit_net._transports.raft.convert import (
     append_response_to_proto,
     forward_from_proto,
     message_from_proto,
+    outcome_query_from_proto,
     snapshot_from_proto,
     vote_from_proto,
     vote_response_to_proto,
@@ -135,6 +136,11 @@ class RaftService(RaftConsensusBase):
                 async for proto in stream:
                     if proto.forward_request is not None:
                         await self._receive_forwarded(stream, proto.forward_request, replies)
+                        continue
+                    if proto.outcome_query is not None:
+                        query = outcome_query_from_proto(proto.outcome_query, self._node)
+                        self._recognition.check(stream, query)
+                        self._raft.receive_query(query, replies.put)
                         continue
                     message = message_from_proto(proto, self._node)
                     # Authenticate once: a stream carries the messages of one node.

@@ -27,10 +27,10 @@ class StateMachine(Protocol):
     """
 
     def apply(self, index: int, command: RaftCommand, /) -> Any:
-        """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
+        """Apply a committed command. The return value or exception goes to the proposer.
 
-        A node without that proposer logs the exception as a warning, unless it is a ``GRPCError``.
-        :class:`~orbit_net.errors.StateMachineFailed` is not a result: it stops this node before the command.
+        After an exception other than a ``GRPCError``, the node queries the voters, and stops if one of them has applied
+        the command without an exception. :class:`~orbit_net.errors.StateMachineFailed` always stops this node.
 
         A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
         :class:`RaftError`.

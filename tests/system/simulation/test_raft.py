@@ -12,7 +12,7 @@ from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
-from support.simulation.raft.variant import KEPT_STATE, LOSSES, NOTICES, SNAPSHOTS, Variant
+from support.simulation.raft.variant import KEPT_STATE, LOCAL_FAULTS, LOSSES, NOTICES, REPLAYS, SNAPSHOTS, Variant
 from support.simulation.runs import assert_deterministic
 from support.simulation.violation import InvariantViolation
 
@@ -60,6 +60,19 @@ def test_raft_invariants_hold_with_slow_snapshots(seed):
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
 def test_raft_invariants_hold_with_state_machines_that_outlive_their_nodes(seed, variant):
     assert simulate(seed, variant=variant).ledger.highest > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variant", [LOCAL_FAULTS, LOCAL_FAULTS.forwarding()], ids=["leader", "forwarding"])
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_replica_that_fails_alone_stops_before_it_serves(seed, variant):
+    assert simulate(seed, variant=variant).stopped_replicas > 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_state_machines_that_skip_replayed_commands_stop_no_replica(seed):
+    assert simulate(seed, variant=REPLAYS).ledger.highest > 20
 
 
 @pytest.mark.slow
@@ -113,6 +126,8 @@ def test_every_raft_mutation_still_applies_to_the_source():
         "half of the members commit",
         "a snapshot is labelled one entry too old",
         "a restarted node does not restore its initial state",
+        "every exception of apply is a result",
+        "a command that raises everywhere stops a replica",
         "a change before the last one is committed",
         "a forwarded read joins a request in flight",
         "a copy of a forwarded command is appended",

@@ -6,8 +6,8 @@ Unusual state machines are treated as follows:
   as applied either.
 - A decorator hides an ``async def apply``: ``propose`` raises ``RaftError``, and the command has no effect.
 
-The nodes without the proposer log an exception of ``apply`` as a warning, because it may be a bug that only they have.
-They repeat the warning at most once an hour.
+After an exception other than a ``GRPCError``, nothing is applied until the check in ``core/outcomes.py`` has a verdict.
+If no voter confirms the exception, the nodes without the proposer log it as a warning, at most once an hour.
 
 A plain ``apply`` may return the coroutine of a function with another name, as in ``return self.notify()``. The proposer
 gets that coroutine as ``applied.result``, and can await it.
@@ -32,12 +32,14 @@ from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateL
 from orbit_net._base.validation import shown
 from orbit_net._transports.raft.commands import decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
+from orbit_net._transports.raft.core.outcomes import Verdict
 from orbit_net._transports.raft.state_machine import companion_of_apply, is_incremental
 from orbit_net.errors import RaftError, StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
+    from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
     from orbit_net._transports.raft.applying.waiters import Waiters
     from orbit_net._transports.raft.core.messages import Ready
     from orbit_net._transports.raft.state_machine import AnyStateMachine, StateMachine
@@ -67,7 +69,15 @@ class Applier:
     ``index`` is the last applied index. ``wake`` is called when :meth:`work` can continue after a pause.
     """
 
-    def __init__(self, machine: AnyStateMachine, waiters: Waiters, index: int, *, wake: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        machine: AnyStateMachine,
+        waiters: Waiters,
+        outcomes: OutcomeExchange,
+        index: int,
+        *,
+        wake: Callable[[], None],
+    ) -> None:
         self.index = index
         self.stopped = False
         """Set when the node starts to close. No further entry is applied."""
@@ -75,6 +85,9 @@ class Applier:
         """Whether work is pending."""
         self.grown = 0
         """Total bytes of applied commands."""
+        self.failure: Exception | None = None
+        """The exception of the entry after ``index``, until its check has a verdict. Call :meth:`work` in each turn."""
+        self._outcomes = outcomes
         self._machine = machine
         self._waiters = waiters
         self._wake = wake
@@ -85,6 +98,7 @@ class Applier:
         self._stepwise = _stepwise(machine)
         self._applying: Generator[int, None, Any] | None = None
         self._budget = 0
+        self._is_failure_logged = False
         self._not_applied_log = LogRateLimiter(OUTAGE)
         self._raised_log = KeyedLogRateLimiter(_REMINDER)
 
@@ -105,7 +119,7 @@ class Applier:
     @property
     def is_between_entries(self) -> bool:
         """Whether the state is exactly that at ``index``, with no command or restore under way or interrupted."""
-        return self._applying is None and self._restoring is None and not self.stopped
+        return self._applying is None and self._restoring is None and self.failure is None and not self.stopped
 
     def pause(self) -> None:
         """Leave the state unchanged until the matching :meth:`resume`. Reads up to ``index`` still complete."""
@@ -122,8 +136,11 @@ class Applier:
         if self._pauses or self.stopped:
             self.busy = False
         else:
-            self._apply_batch()
-            self.busy = bool(self._queue)
+            if self.failure is None:
+                self._apply_batch()
+            else:
+                self._finish_failed(self.failure)
+            self.busy = bool(self._queue) and self.failure is None
         if self._restoring is None:
             self._waiters.applied(self.index)
 
@@ -139,6 +156,13 @@ class Applier:
             self._queue.popleft()
             if self.stopped or self._clock() >= end:
                 return
+
+    def _finish_failed(self, error: Exception) -> None:
+        """Finish the entry that has raised, if its check allows. Reads and snapshots can follow before the next."""
+        entry = cast("Entry", self._queue[0])
+        if self._conclude(entry, error):
+            self.index = entry.index
+            self._queue.popleft()
 
     def _restore(self, snapshot: Snapshot) -> bool:
         """Run one restore step and return whether it was the last. A failure can leave the state inconsistent."""
@@ -156,6 +180,7 @@ class Applier:
             raise MachineFailed(text) from error
         else:
             return False
+        self._outcomes.history.forget(snapshot.index)
         self._waiters.skip_to(snapshot.index, snapshot.term)
         return True
 
@@ -179,32 +204,50 @@ class Applier:
                 if self.stopped:  # apply() has closed its node
                     _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
                     return False
-                if not self._waiters.failed(entry, error):
-                    self._log_raised(entry, error)
-                return True
+                return self._check_exception(entry, error)
             except BaseException as error:  # noqa: BLE001 - likewise
                 reraise_fatal(error)
                 _log.error("applying Raft entry %d failed", entry.index, exc_info=True)
                 failure = RaftError(f"the state machine failed with {type(error).__name__}")
                 failure.__cause__ = error
-                self._waiters.failed(entry, failure)
-                return True
+                return self._check_exception(entry, failure, is_logged=True)
         if self._applying is not None:
             return False
         if entry.index in self._waiters.entries or self._waiters.forwarded is not None:
             self._waiters.done(entry, result)
         return True
 
-    def _log_raised(self, entry: Entry, error: Exception) -> None:
-        """Log an exception that no proposer gets. This node cannot know whether the others have raised it too."""
+    def _check_exception(self, entry: Entry, error: Exception, *, is_logged: bool = False) -> bool:
+        """Start the check of an exception of ``apply``, and return whether its entry is finished."""
+        self._outcomes.history.record(entry.index)
+        self._is_failure_logged = is_logged
         # A status is a response to the proposer, as in the key space, and not a failure.
-        if isinstance(error, GRPCError) or not self._raised_log.count(type(error).__name__, time.monotonic()):
+        if isinstance(error, GRPCError):
+            self._pass_on(entry, error, is_suspect=False)
+            return True
+        self.failure = error
+        self._outcomes.start(entry.index, error)
+        return self._conclude(entry, error)
+
+    def _conclude(self, entry: Entry, error: Exception) -> bool:
+        verdict = self._outcomes.verdict()
+        if verdict is Verdict.PENDING:
+            return False
+        self.failure = None
+        self._pass_on(entry, error, is_suspect=verdict is Verdict.UNCONFIRMED)
+        return True
+
+    def _pass_on(self, entry: Entry, error: Exception, *, is_suspect: bool) -> None:
+        """Give an exception to its proposer as the command's result, or else log it."""
+        if self._waiters.failed(entry, error) or self._is_failure_logged:
+            return
+        if not (is_suspect and self._raised_log.count(type(error).__name__, time.monotonic())):
             _log.debug("applying Raft entry %d raised %s", entry.index, shown(error))
             return
         _log.warning(
-            "applying Raft entry %d raised %s. Unless every node raises it, this node's state now differs from theirs. "
-            "To refuse a command without this warning, return a value or raise GRPCError. "
-            "To stop the node instead, raise StateMachineFailed",
+            "applying Raft entry %d raised %s, and no other voter could confirm that it raises there too. This node "
+            "takes it for the command's result. To refuse a command without this warning, return a value or raise "
+            "GRPCError. To stop the node instead, raise StateMachineFailed",
             entry.index,
             type(error).__name__,
             exc_info=error,

@@ -16,6 +16,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.raft.applying.applier import Applier, MachineFailed
+from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
 from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._transports.raft.core.log import commit_matching
 from orbit_net._transports.raft.core.messages import Role
@@ -25,6 +26,7 @@ from orbit_net._transports.raft.snapshots.compactor import Compactor
 from orbit_net._transports.raft.snapshots.intake import with_progress
 from orbit_net._transports.raft.snapshots.reader import SnapshotReader
 from orbit_net._transports.raft.snapshots.restore_notice import RestoreNotice
+from orbit_net._transports.raft.state_machine import NoStateMachine
 from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.writer import StorageWriter
@@ -93,7 +95,13 @@ class Driver:
         self._storage = storage
         self._machine = state_machine
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
-        self._applier = Applier(state_machine, self.waiters, core.log.applied, wake=self._ask_turn)
+        self.outcomes = OutcomeExchange(
+            core,
+            max(config.election_timeout),
+            is_witness=not isinstance(state_machine, NoStateMachine),
+            wake=self._ask_turn,
+        )
+        self._applier = Applier(state_machine, self.waiters, self.outcomes, core.log.applied, wake=self._ask_turn)
         self._compactor = Compactor(
             core,
             storage,
@@ -395,8 +403,10 @@ class Driver:
                 self._check_disk()
             while self.core.has_ready:
                 self._execute(self.core.ready())
-            if self._applier.busy:
+            if self._applier.busy or self._applier.failure is not None:
                 self._apply()
+            if self.outcomes.poll(self._applier.index):
+                self.announce_commit()  # the voters respond only once they have applied the entry
             if elapsed:
                 self._has_applied = False
                 self._compactor.look()
@@ -424,7 +434,10 @@ class Driver:
 
     def _apply(self) -> None:
         self._has_applied = True
+        was_in_doubt = self._applier.failure is not None
         self._applier.work()
+        if was_in_doubt:  # if every command raises, no tick finds the applier between two entries
+            self._compactor.look()
         if self._applier.busy:
             self._ask_turn()
         if self._restore_notice is not None and self._applier.index >= self._restore_notice.index:
@@ -549,6 +562,11 @@ class Driver:
     def is_restoring(self) -> bool:
         """Whether the state machine has restored only a part of a snapshot."""
         return self._applier.is_restoring
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether ``apply`` has raised, and the node waits to learn whether it has on the other voters too."""
+        return self._applier.failure is not None
 
     @property
     def is_leader(self) -> bool:

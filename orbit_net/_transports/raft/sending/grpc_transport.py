@@ -36,6 +36,7 @@ from orbit_net._transports.raft.convert import node_name
 from orbit_net._transports.raft.forwarding.link import LeaderLink
 from orbit_net._transports.raft.sending.call_sender import CALLS, calling_node, transfer_time
 from orbit_net._transports.raft.sending.lingering_channels import LingeringChannels
+from orbit_net._transports.raft.sending.outcome_call import query_outcome
 from orbit_net._transports.raft.sending.peer import RaftPeer, ask_append, ask_vote
 from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY
 from orbit_net.client import TransportConfig
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup, TaskStatus
 
+    from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
     from orbit_net._transports.raft.core.messages import (
         AppendEntriesRequest,
         AppendEntriesResponse,
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
         VoteRequest,
         VoteResponse,
     )
+    from orbit_net._transports.raft.core.outcomes import OutcomeQuery
     from orbit_net._transports.raft.forwarding.forwarder import Forwarder
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
     from orbit_net._transports.raft.peer_auth import PeerAuthenticator
@@ -267,6 +270,18 @@ class GrpcRaftTransport(Openable):
             link = self._leader_link = LeaderLink(request.term, address, forwarder)
             start_shared(self._tasks, link.run, self._channels.make, self._metadata())
         link.send(request)
+
+    def _query_outcome(self, query: OutcomeQuery, exchange: OutcomeExchange) -> None:
+        """Send a query about the outcome of an entry without waiting."""
+        if self._receiver is not None and self._tasks is not None:
+            make_stub = partial(self._stub_for, query.target)
+            start_shared(self._tasks, query_outcome, make_stub, query, self._metadata(), exchange)
+
+    def _stub_for(self, name: str) -> RaftConsensusStub:
+        address = self._addresses.get(name)
+        if address is None or self._calls is None:
+            raise NodeNotFound(f"the transport has no channel to node {name}")
+        return RaftConsensusStub(self._calls.get(address))
 
     def _connect(self, name: str) -> RaftPeer | None:
         address = self._addresses.get(name)

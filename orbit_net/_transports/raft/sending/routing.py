@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Set
 
     from orbit_net._transports.raft.core.messages import Message
+    from orbit_net._transports.raft.core.outcomes import OutcomeReport
     from orbit_net._transports.raft.forwarding.messages import ForwardResponse
     from orbit_net._transports.raft.transport import MessageTransport
     from orbit_net.proto.orbit.consensus import PeerMessageProto
@@ -139,10 +140,10 @@ class ReplyQueue:
     """A bounded queue of responses for one incoming ``Exchange`` stream. It drops responses when full."""
 
     def __init__(self) -> None:
-        self._queue: deque[Message | ForwardResponse] = deque()
+        self._queue: deque[Message | ForwardResponse | OutcomeReport] = deque()
         self._more = LoneSignal()
 
-    def put(self, message: Message | ForwardResponse) -> None:
+    def put(self, message: Message | ForwardResponse | OutcomeReport) -> None:
         """Queue a response."""
         # Dropping is safe: a node that misses a response sends another request.
         if len(self._queue) < _LIMIT:

@@ -14,6 +14,8 @@ __all__ = [
     "ForwardRequestProto",
     "ForwardResponseProto",
     "LogEntryProto",
+    "OutcomeQueryProto",
+    "OutcomeReportProto",
     "PeerMessageProto",
     "SnapshotChunkProto",
     "TimeoutNowProto",
@@ -170,6 +172,39 @@ class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=defa
 
 
 @_pb.dataclass
+class OutcomeQueryProto(_pb.Message, name="orbit.consensus.OutcomeQueryProto", pool=default_message_pool):
+    """A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the
+    receiver has reached that entry. Send it on a stream of its own: a peer without this message ends the stream.
+    """
+
+    member_id: "str" = _pb.declare(1, "string")
+    """The asking member."""
+
+    index: "int" = _pb.declare(2, "uint64")
+    """The log index of the entry."""
+
+
+@_pb.dataclass
+class OutcomeReportProto(_pb.Message, name="orbit.consensus.OutcomeReportProto", pool=default_message_pool):
+    """The outcomes of a range of entries on one member's state machine."""
+
+    member_id: "str" = _pb.declare(1, "string")
+    """The responding member."""
+
+    index: "int" = _pb.declare(2, "uint64")
+    """The first index of the range: that of the query."""
+
+    last_index: "int" = _pb.declare(3, "uint64")
+    """The last index of the range."""
+
+    known_from: "int" = _pb.declare(4, "uint64")
+    """From this index on, an entry of the range has succeeded unless it is in `raised`. Before it, that is unknown."""
+
+    raised: "list[int]" = _pb.declare(5, "uint64", repeated=True)
+    """The entries of the range that have failed."""
+
+
+@_pb.dataclass
 class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", pool=default_message_pool):
     """One message between two nodes.
 
@@ -184,6 +219,8 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
     timeout_now: "TimeoutNowProto | None" = _pb.declare(5, "message", optional=True, group="message")
     forward_request: "ForwardRequestProto | None" = _pb.declare(100, "message", optional=True, group="message")
     forward_response: "ForwardResponseProto | None" = _pb.declare(101, "message", optional=True, group="message")
+    outcome_query: "OutcomeQueryProto | None" = _pb.declare(102, "message", optional=True, group="message")
+    outcome_report: "OutcomeReportProto | None" = _pb.declare(103, "message", optional=True, group="message")
 
     if typing.TYPE_CHECKING:
 
@@ -195,6 +232,8 @@ class PeerMessageProto(_pb.Message, name="orbit.consensus.PeerMessageProto", poo
             "timeout_now",
             "forward_request",
             "forward_response",
+            "outcome_query",
+            "outcome_report",
         ] | None: ...
 
 
@@ -336,30 +375,36 @@ _pb.register_files(
         b"\x18g \x01(\x04R\x07context\x12\x16\x0a\x06hinted\x18h \x01(\x08R\x06hinted\x12\x15\x0a\x06log_id\x18i \x01("
         b"\x06R\x05logId\x12\x1a\x0a\x08newcomer\x18j \x01(\x08R\x08newcomer\"`\x0a\x0fTimeoutNowProto\x12\x12\x0a\x04"
         b"term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x1c\x0a\x09succe"
-        b"ssor\x18d \x01(\x09R\x09successor\"\xc7\x04\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01("
+        b"ssor\x18d \x01(\x09R\x09successor\"\xe0\x05\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01("
         b"\x0b2!.orbit.consensus.VoteRequestProtoH\x00R\x0bvoteRequest\x12I\x0a\x0dvote_response\x18\x02 \x01(\x0b2\"."
         b"orbit.consensus.VoteResponseProtoH\x00R\x0cvoteResponse\x12S\x0a\x0eappend_request\x18\x03 \x01(\x0b2*.orbit"
         b".consensus.AppendEntriesRequestProtoH\x00R\x0dappendRequest\x12V\x0a\x0fappend_response\x18\x04 \x01(\x0b2+."
         b"orbit.consensus.AppendEntriesResponseProtoH\x00R\x0eappendResponse\x12C\x0a\x0btimeout_now\x18\x05 \x01(\x0b"
         b"2 .orbit.consensus.TimeoutNowProtoH\x00R\x0atimeoutNow\x12O\x0a\x0fforward_request\x18d \x01(\x0b2$.orbit.co"
         b"nsensus.ForwardRequestProtoH\x00R\x0eforwardRequest\x12R\x0a\x10forward_response\x18e \x01(\x0b2%.orbit.cons"
-        b"ensus.ForwardResponseProtoH\x00R\x0fforwardResponseB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto"
-        b"\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12"
-        b"\x18\x0a\x07context\x18\x03 \x01(\x04R\x07context\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex"
-        b"\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08lastTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amem"
-        b"bership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04t"
-        b"erm\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09member_id\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07sessio"
-        b"n\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18"
-        b"\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read"
-        b"\"\x82\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06n"
-        b"umber\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 \x03(\x04R\x07indexes\x12I\x0a\x06errors"
-        b"\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18"
-        b"\x05 \x01(\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a"
-        b"\x05value\x18\x02 \x01(\x09R\x05value:\x028\x012\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.o"
-        b"rbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit"
-        b".consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange"
-        b"\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSn"
-        b"apshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06prot"
-        b"o3",
+        b"ensus.ForwardResponseProtoH\x00R\x0fforwardResponse\x12I\x0a\x0doutcome_query\x18f \x01(\x0b2\".orbit.consen"
+        b"sus.OutcomeQueryProtoH\x00R\x0coutcomeQuery\x12L\x0a\x0eoutcome_report\x18g \x01(\x0b2#.orbit.consensus.Outc"
+        b"omeReportProtoH\x00R\x0doutcomeReportB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto\x12\x12\x0a"
+        b"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x18\x0a\x07c"
+        b"ontext\x18\x03 \x01(\x04R\x07context\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12\x1b\x0a"
+        b"\x09last_term\x18\x05 \x01(\x04R\x08lastTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembership\x12"
+        b"\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01"
+        b" \x01(\x04R\x04term\x12\x1b\x0a\x09member_id\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 "
+        b"\x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18\x05 \x03("
+        b"\x0b2\x1e.orbit.consensus.LogEntryProtoR\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\x82\x02"
+        b"\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18"
+        b"\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 \x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 "
+        b"\x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01("
+        b"\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value"
+        b"\x18\x02 \x01(\x09R\x05value:\x028\x01\"F\x0a\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01("
+        b"\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12"
+        b"\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12"
+        b"\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09lastIndex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09known"
+        b"From\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R\x06raised2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVot"
+        b"e\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries"
+        b"\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08"
+        b"Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fI"
+        b"nstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b"
+        b"\x06proto3",
     },
 )

@@ -33,30 +33,35 @@ FILES: tuple[bytes, ...] = (
     b"\x18g \x01(\x04R\x07context\x12\x16\x0a\x06hinted\x18h \x01(\x08R\x06hinted\x12\x15\x0a\x06log_id\x18i \x01(\x06"
     b"R\x05logId\x12\x1a\x0a\x08newcomer\x18j \x01(\x08R\x08newcomer\"`\x0a\x0fTimeoutNowProto\x12\x12\x0a\x04term\x18"
     b"\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x1c\x0a\x09successor\x18d "
-    b"\x01(\x09R\x09successor\"\xc7\x04\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01(\x0b2!.orbit.con"
+    b"\x01(\x09R\x09successor\"\xe0\x05\x0a\x10PeerMessageProto\x12F\x0a\x0cvote_request\x18\x01 \x01(\x0b2!.orbit.con"
     b"sensus.VoteRequestProtoH\x00R\x0bvoteRequest\x12I\x0a\x0dvote_response\x18\x02 \x01(\x0b2\".orbit.consensus.Vote"
     b"ResponseProtoH\x00R\x0cvoteResponse\x12S\x0a\x0eappend_request\x18\x03 \x01(\x0b2*.orbit.consensus.AppendEntries"
     b"RequestProtoH\x00R\x0dappendRequest\x12V\x0a\x0fappend_response\x18\x04 \x01(\x0b2+.orbit.consensus.AppendEntrie"
     b"sResponseProtoH\x00R\x0eappendResponse\x12C\x0a\x0btimeout_now\x18\x05 \x01(\x0b2 .orbit.consensus.TimeoutNowPro"
     b"toH\x00R\x0atimeoutNow\x12O\x0a\x0fforward_request\x18d \x01(\x0b2$.orbit.consensus.ForwardRequestProtoH\x00R"
     b"\x0eforwardRequest\x12R\x0a\x10forward_response\x18e \x01(\x0b2%.orbit.consensus.ForwardResponseProtoH\x00R\x0ff"
-    b"orwardResponseB\x09\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R"
-    b"\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x18\x0a\x07context\x18\x03 \x01(\x04R\x07co"
-    b"ntext\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08l"
-    b"astTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04dat"
-    b"a\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09member_id"
-    b"\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18"
-    b"\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR\x07entries"
-    b"\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\x82\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18"
-    b"\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 "
-    b"\x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR"
-    b"\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18"
-    b"\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x012\x8c\x03\x0a\x0dRaftConsensus"
-    b"\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a"
-    b"\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto"
-    b"\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e"
-    b"\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto("
-    b"\x01b\x06proto3",
+    b"orwardResponse\x12I\x0a\x0doutcome_query\x18f \x01(\x0b2\".orbit.consensus.OutcomeQueryProtoH\x00R\x0coutcomeQue"
+    b"ry\x12L\x0a\x0eoutcome_report\x18g \x01(\x0b2#.orbit.consensus.OutcomeReportProtoH\x00R\x0doutcomeReportB\x09"
+    b"\x0a\x07message\"\xcf\x01\x0a\x12SnapshotChunkProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a"
+    b"\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x18\x0a\x07context\x18\x03 \x01(\x04R\x07context\x12\x1d\x0a"
+    b"\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08lastTerm\x12\x1e"
+    b"\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data\"\xc6\x01\x0a"
+    b"\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09member_id\x18\x02 \x01("
+    b"\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x04 \x01(\x04R"
+    b"\x06number\x128\x0a\x07entries\x18\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR\x07entries\x12\x12\x0a\x04r"
+    b"ead\x18\x06 \x01(\x08R\x04read\"\x82\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18\x01 \x01(\x06R"
+    b"\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 \x03(\x04R\x07inde"
+    b"xes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR\x06errors\x12\x18"
+    b"\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03k"
+    b"ey\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"F\x0a\x11OutcomeQueryProto\x12\x1b\x0a\x09member_"
+    b"id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeRepor"
+    b"tProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index"
+    b"\x12\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09lastIndex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09known"
+    b"From\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R\x06raised2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote"
+    b"\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.or"
+    b"bit.consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12"
+    b"!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot"
+    b"\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -136,6 +141,15 @@ COMMENTS: dict[str, str] = {
     'orbit.consensus.ForwardResponseProto.indexes': 'The log index of each command, or the read index; 0 for a rejection.',
     'orbit.consensus.ForwardResponseProto.errors': 'The reason for each rejection, by position in `indexes`. A rejection without one is temporary.',
     'orbit.consensus.ForwardResponseProto.refusal': 'Why the whole request was rejected; empty if it was not.',
+    'orbit.consensus.OutcomeQueryProto': "A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the\nreceiver has reached that entry. Send it on a stream of its own: a peer without this message ends the stream.",
+    'orbit.consensus.OutcomeQueryProto.member_id': 'The asking member.',
+    'orbit.consensus.OutcomeQueryProto.index': 'The log index of the entry.',
+    'orbit.consensus.OutcomeReportProto': "The outcomes of a range of entries on one member's state machine.",
+    'orbit.consensus.OutcomeReportProto.member_id': 'The responding member.',
+    'orbit.consensus.OutcomeReportProto.index': 'The first index of the range: that of the query.',
+    'orbit.consensus.OutcomeReportProto.last_index': 'The last index of the range.',
+    'orbit.consensus.OutcomeReportProto.known_from': 'From this index on, an entry of the range has succeeded unless it is in `raised`. Before it, that is unknown.',
+    'orbit.consensus.OutcomeReportProto.raised': 'The entries of the range that have failed.',
     'orbit.consensus.RaftConsensus': 'The two calls of Raft (Ongaro and Ousterhout, figure 2).',
     'orbit.consensus.RaftConsensus.RequestVote': 'A candidate requests a vote.',
     'orbit.consensus.RaftConsensus.AppendEntries': 'The leader replicates entries, or sends none as a heartbeat.',

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from random import Random
 
-from orbit_net.errors import StorageError
+from orbit_net.errors import StateMachineFailed, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, Membership
 from support.simulation.faults import Faults
@@ -14,6 +14,7 @@ from support.simulation.raft.clients import Clients
 from support.simulation.raft.faults import RaftFaults
 from support.simulation.raft.ledger import Ledger
 from support.simulation.raft.member import Member
+from support.simulation.raft.registers import LocalFault
 from support.simulation.raft.variant import HANGS, SNAPSHOTS, Variant
 from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
@@ -32,6 +33,9 @@ _FIRST_KEPT_STATE_SEED = 26
 """From here on, the state machines of half of the seeds outlive their nodes."""
 _FIRST_DISK_FAULT_SEED = 100
 """From here on, two seeds in five add failed syncs and hung disks, and one in fifteen has only hung disks."""
+_LOCAL_FAULTS = 0.05
+"""The probability that a replica fails at a write, in a variant with ``local_faults``."""
+_RECENT = 3
 _BUSY = 2_000
 """Turns of event loops in a calm second: with more, messages breed messages."""
 
@@ -63,6 +67,9 @@ class Cluster:
         self.ledger = Ledger(Membership.of(self.addresses))
         self.members = {}
         self._highest = 0
+        self.stopped_replicas = 0
+        self._failing = None  # the member that has had a local fault, until it has stopped
+        self._may_fail = True
         for node in [*founders, *(NodeId(name) for name in "xyz"[: variant.spares])]:
             self.members[node.key] = self.member(world.host(node.key), founders if node in founders else [])
             self.members[node.key].boot()
@@ -82,6 +89,7 @@ class Cluster:
         world = self.world
         self.run_with_faults(turns)
         self.faults.end()
+        self._may_fail = False
         until = world.now + _CALM
         world.run(until, turns=_CALM * _BUSY)
         if world.now < until:
@@ -118,10 +126,26 @@ class Cluster:
         leaders = [member for member in self.members.values() if member.leads]
         return self.world.random.choice(leaders) if leaders else None
 
+    def fails_alone(self, machine, index):
+        """Return whether ``machine`` fails at ``index``: sometimes, if another voter can report a success there."""
+        [member] = [member for member in self.members.values() if member.machine is machine]
+        others = [other for other in self.members.values() if other is not member and other.core is not None]
+        starts = [other.consensus._node.driver.outcomes.history.known_from for other in others]
+        has_witnesses = len(others) == len(self.members) - 1 and all(start and start <= index for start in starts)
+        is_recent = index > self.ledger.highest - _RECENT  # a snapshot may have replaced an older entry
+        if not (self._may_fail and self._failing is None and has_witnesses and is_recent):
+            return False
+        if self.world.random.random() < _LOCAL_FAULTS:
+            self._failing = member
+        return self._failing is member
+
     def ended(self, member, error):
-        """Handle a node's exit. Only a disk fault may make it fail."""
+        """Handle a node's exit. Only a disk fault or a local fault of ``apply`` may make it fail."""
         disk = member.host.disk
-        if error is not None and not (isinstance(error, StorageError) and disk.failures):
+        if member is self._failing and isinstance(error, StateMachineFailed) and type(error.__cause__) is LocalFault:
+            self._failing = None
+            self.stopped_replicas += 1
+        elif error is not None and not (isinstance(error, StorageError) and disk.failures):
             self.world.broke(error)
         disk.errors, disk.failures = 0.0, 0
         self._troubles.restart(member.host)

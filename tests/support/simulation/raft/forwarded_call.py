@@ -13,11 +13,11 @@ __all__ = ["ForwardedCall"]
 
 
 class ForwardedCall(PeerStream):
-    """Carries a request from the member ``sender`` to the member ``leader``, and the outcome back to ``forwarder``."""
+    """Carries a request from the member ``sender`` to the member ``leader``, and the outcome back to ``caller``."""
 
-    def __init__(self, metadata, sender, leader, forwarder):
+    def __init__(self, metadata, sender, leader, caller):
         super().__init__(metadata)
-        self._sender, self._leader, self._forwarder = sender, leader, forwarder
+        self._sender, self._leader, self._caller = sender, leader, caller
         self._life = sender.host.lives
 
     def hear(self, message, node):
@@ -25,15 +25,18 @@ class ForwardedCall(PeerStream):
         if callable(message):
             if self._sender.host.lives == self._life:
                 message()
-            return True
+        else:
+            self.serve(message, node)
+        return True
+
+    def serve(self, message, node):
         try:
             node.recognition.check(self, message)
         except GRPCError as error:
             is_refusal = error.status is Status.PERMISSION_DENIED
-            self._respond(self._forwarder.link_failed, message.term, error.message, is_refusal=is_refusal)
+            self._respond(self._caller.link_failed, message.term, error.message, is_refusal=is_refusal)
         else:
-            node.receive_forwarded(message, partial(self._respond, self._forwarder.receive))
-        return True
+            node.receive_forwarded(message, partial(self._respond, self._caller.receive))
 
     def _respond(self, report, *args, **kwargs):
         network = self._leader.cluster.world.network

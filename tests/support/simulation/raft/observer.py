@@ -51,7 +51,8 @@ class Observer:
         if log.snapshot is not self._snapshot:
             self._check_snapshot(log.snapshot)
         applied = self._driver.applied  # behind the core's index while commands wait for a snapshot
-        if self._machine.digest != ledger.states[applied]:
+        # A command that raises on every replica counts in the checksum, before its check has ended.
+        if self._machine.digest not in ledger.states[applied : applied + 1 + self._driver.is_in_doubt]:
             self._broken(f"its state at {applied} does not match the log")
         self._hearing.look()
         self._force = log.membership

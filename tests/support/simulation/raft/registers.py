@@ -6,7 +6,7 @@ import json
 
 from orbit_net.raft import UserCommand
 
-__all__ = ["Refused", "Registers", "SlowRegisters", "digest"]
+__all__ = ["LocalFault", "Refused", "Registers", "ReplayingRegisters", "SlowRegisters", "digest"]
 
 _STEP = 0.02
 """Seconds that a piece of a slow snapshot takes: long enough for the snapshot's reader to let other tasks run."""
@@ -16,6 +16,10 @@ _MOST_STEPS = 40
 
 class Refused(Exception):
     """Raised by the state machine for a ``fail`` command."""
+
+
+class LocalFault(Exception):
+    """Raised by one replica in place of applying a command."""
 
 
 def digest(before, index, command):
@@ -30,8 +34,13 @@ class Registers:
     def __init__(self):
         self.values = {}
         self.digest = 0
+        self.fails_alone = None
+        """If set, it returns whether this replica fails at an index."""
 
     def apply(self, index, command):
+        is_write = isinstance(command, UserCommand) and command.value[1] == "write"
+        if is_write and self.fails_alone is not None and self.fails_alone(self, index):
+            raise LocalFault(index)
         self.digest = digest(self.digest, index, command)
         match command:
             case UserCommand([_, "write", key, value]):
@@ -50,6 +59,24 @@ class Registers:
 
     def restore(self, data):
         self.digest, self.values = json.loads(data) if data else (0, {})
+
+
+class ReplayingRegisters(Registers):
+    """Registers that raise nothing at an index in ``tried``, like a state machine that stores its index."""
+
+    def __init__(self, tried):
+        super().__init__()
+        self._tried = tried
+
+    def apply(self, index, command):
+        is_replay = index in self._tried
+        self._tried.add(index)
+        try:
+            return super().apply(index, command)
+        except Refused:
+            if not is_replay:
+                raise
+        return None
 
 
 class SlowRegisters(Registers):

@@ -1,0 +1,123 @@
+"""Connects the check of exceptions from ``apply`` to a node's log, clock and transport. See ``core/outcomes.py``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from orbit_net._base.aio.backend import clock
+from orbit_net._transports.raft.core.outcomes import OutcomeCheck, OutcomeHistory, OutcomeReport
+from orbit_net.errors import StateMachineFailed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Set
+
+    from orbit_net._transports.raft.core.outcomes import OutcomeQuery, Verdict
+    from orbit_net._transports.raft.core.raft import RaftCore
+
+
+class OutcomeExchange:
+    """Queries the voters about this node's exceptions, and responds to their queries. ``wake`` requests a turn.
+
+    ``is_witness`` is false for a node without a state machine, whose successes mean nothing.
+
+    Attributes:
+        send: Sends a query. None if the transport cannot, and every exception is then unconfirmed.
+    """
+
+    def __init__(self, core: RaftCore, timeout: float, *, is_witness: bool, wake: Callable[[], None]) -> None:
+        self.timeout = timeout
+        self.history = OutcomeHistory(core.id)
+        self.send: Callable[[OutcomeQuery, OutcomeExchange], None] | None = None
+        self._core = core
+        self._is_witness = is_witness
+        self._wake = wake
+        self._clock = clock()
+        self._check = OutcomeCheck(core.id, timeout)
+        self._error: Exception | None = None
+        self._held: dict[str, tuple[int, Callable[[OutcomeReport], None]]] = {}
+        """By sender, the latest query about an entry that this node has not reached."""
+        self._find_known_from()
+
+    def _find_known_from(self) -> None:
+        # An earlier run has applied at most this log. If it had another log, then at most what this one has caught up.
+        if self._is_witness and not self._core.newcomer:
+            self.history.known_from = self._core.log.last_index + 1
+
+    def _voters(self) -> Set[str]:
+        core = self._core
+        if self.send is None:
+            return frozenset()
+        # The log of a node that is catching up may not list the leader yet.
+        voters = core.log.voters if core.leader is None else core.log.voters | {core.leader}
+        return voters - core.eligibility.logless
+
+    # --- for the applier and the driver ----------------------------------------------------------
+
+    def start(self, index: int, error: Exception) -> None:
+        """Start the check of an exception."""
+        self._error = error
+        self._check.start(index, self._voters(), self._clock())
+
+    def verdict(self) -> Verdict:
+        """Return whether the node may continue after that exception."""
+        verdict = self._check.verdict(self._core.leader, self._clock())
+        if self._check.awaited is None:
+            self._error = None
+        return verdict
+
+    def poll(self, applied: int) -> bool:
+        """Send the reports and queries that are due, and return whether there was a query. Call this in each turn.
+
+        Raises :class:`StateMachineFailed` if the node must stop.
+        """
+        if self.history.known_from is None:
+            self._find_known_from()
+        if self._held:
+            for sender, (index, reply) in list(self._held.items()):
+                if (report := self.history.report(index, applied)) is not None:
+                    del self._held[sender]
+                    reply(report)
+        if self.send is None or not self._check.is_active:
+            return False
+        self._raise_conflict(applied)
+        queries = self._check.queries(self._voters(), self._core.leader, self._clock())
+        for query in queries:
+            self.send(query, self)
+        return bool(queries)
+
+    def _raise_conflict(self, applied: int) -> None:
+        conflict = self._check.conflict
+        if conflict is None:
+            return
+        if conflict.index <= applied:
+            raise StateMachineFailed(
+                f"apply() raised an exception at Raft entry {conflict.index} on this node, but not on "
+                f"{conflict.witness}, which has reported that late. This node's state and snapshots lack the command: "
+                "remove the cause, and start it with an empty Raft log and a new state"
+            )
+        raise StateMachineFailed(
+            f"apply() raised {type(self._error).__name__} at Raft entry {conflict.index} on this node, but not on "
+            f"{conflict.witness}. Remove the cause, such as older code or a locked database, and restart this node: "
+            "it then applies the command"
+        ) from self._error
+
+    # --- for the service and the transport -------------------------------------------------------
+
+    def receive_query(self, query: OutcomeQuery, reply: Callable[[OutcomeReport], None]) -> None:
+        """Respond to an authenticated node, once this one has reached the entry."""
+        self._held[query.sender] = query.index, reply
+        self._wake()
+
+    def receive(self, report: OutcomeReport) -> None:
+        """Process the response to a query."""
+        self._check.receive(report)
+        self._wake()
+
+    def link_failed(self, query: OutcomeQuery, *, is_refusal: bool) -> None:
+        """Report that a query has failed, or that its target refuses it, as a node of 0.12.0 does."""
+        if is_refusal:
+            last = self._core.log.commit
+            self._check.receive(OutcomeReport(query.target, query.index, last, known_from=last + 1))
+        else:
+            self._check.report_unreachable(query.target)
+        self._wake()
