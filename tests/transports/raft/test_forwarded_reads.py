@@ -52,10 +52,12 @@ class SteppedLedger(Ledger):
 
     def restore_pieces(self, pieces):
         self.items = []
+        if (data := b"".join(pieces)) == b"[]":  # the initial state
+            return
         self.restoring.set()
         while self.is_paused:
             yield
-        self.restore(b"".join(pieces))
+        self.restore(data)
 
 
 async def test_read_whose_index_is_applied_waits_for_a_restore_that_has_started_since(monkeypatch):

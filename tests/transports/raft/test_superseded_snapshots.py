@@ -92,6 +92,8 @@ class SlowLedger(Ledger):
 
     def _padded(self, state):
         yield state
+        if not self.items:  # the initial state
+            return
         self.is_padding = True
         while self._storage.snapshot.index < LEADERS:
             yield b" "
