@@ -260,22 +260,23 @@ async def test_key_value_client_refuses_a_node_without_a_state_machine():
 
 class Wrapper(Ledger):
     def __init__(self, store):
-        self.apply = store.apply
+        self.apply, self.snapshot, self.restore = store.apply, store.snapshot, store.restore
 
 
-@pytest.mark.parametrize(
-    ("machine", "value", "count"),
-    [(Wrapper, 1, 0), (lambda store: Wrapper(KeyValueStore()), None, 1)],
-    ids=["wrapped", "another store, wrapped"],
-)
-async def test_key_value_client_warns_of_a_store_that_gets_no_commands(machine, value, count, caplog):
+async def test_key_value_client_uses_a_store_that_another_state_machine_wraps():
     store = KeyValueStore()
     async with memory_cluster([]) as cluster:
-        values = ReplicatedKeyValue(await alone(cluster, state_machine=machine(store)), store)
-        await values.put("k", 0)
+        values = ReplicatedKeyValue(await alone(cluster, state_machine=Wrapper(store)), store)
         await values.put("k", 1)
-        assert await values.get("k") == value
-    assert ["ReplicatedKeyValue" in text for text in warnings_of(caplog)] == [True] * count
+        assert await values.get("k") == 1
+
+
+async def test_key_value_client_acknowledges_no_write_that_misses_its_store():
+    async with memory_cluster([]) as cluster:
+        values = ReplicatedKeyValue(await alone(cluster, state_machine=Wrapper(KeyValueStore())), KeyValueStore())
+        for number in range(2):
+            with pytest.raises(ConfigurationError, match="pass that store as state_machine="):
+                await values.put("k", number)
 
 
 async def test_key_value_client_refuses_another_store_than_that_of_its_node():

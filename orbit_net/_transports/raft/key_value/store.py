@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections import Counter, OrderedDict, defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -23,8 +22,6 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import Applied
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.consensus import RaftConsensus
-
-_log: Final = logging.getLogger("orbit_net.raft")
 
 _OTHER_STORE: Final = (
     "%s does not apply its commands to the store of a ReplicatedKeyValue: pass that store as state_machine="
@@ -172,7 +169,7 @@ class ReplicatedKeyValue:
 
     ``store`` is the state machine of ``consensus``, which is the default, or one to which that passes its commands.
     If the state machine is a plain :class:`KeyValueStore`, any other store raises :class:`ConfigurationError`. So do
-    the methods, if ``consensus`` has no state machine.
+    the methods, if ``consensus`` has no state machine, and :meth:`put`, if its command has not reached ``store``.
     """
 
     def __init__(self, consensus: RaftConsensus, store: KeyValueStore | None = None) -> None:
@@ -194,9 +191,9 @@ class ReplicatedKeyValue:
         _check_key(key)
         applied = await self._propose({"Put": {"key": key, "value": value}})
         if self._is_unproven:
-            self._is_unproven = False
             if not (getattr(self._store, "_has_applied", True) or key in self._store.values):
-                _log.warning(_OTHER_STORE, self._raft.node_id)
+                raise ConfigurationError(_OTHER_STORE % self._raft.node_id)
+            self._is_unproven = False
         return applied.index
 
     async def delete(self, key: str) -> Any:
