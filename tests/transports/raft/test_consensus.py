@@ -274,7 +274,7 @@ async def test_proposal_without_a_quorum_times_out_with_outcome_unknown():
         other = next(m for m in cluster if m is not leader)
         other.consensus._node.driver._scope.cancel()
         with pytest.raises(OutcomeUnknown):
-            await leader.consensus.propose(UserCommand("x"), timeout=0.05)
+            await leader.consensus.propose(UserCommand({"Delete": {"key": "x"}}), timeout=0.05)
 
 
 async def test_raft_misuse_and_invalid_settings_raise_configuration_error():

@@ -230,7 +230,7 @@ async def test_write_that_timed_out_does_not_overtake_the_next_one():
 
 async def test_request_to_a_node_without_members_names_the_remedy():
     transport = GrpcRaftTransport(NodeId("a"), {})
-    async with RaftConsensus(NodeId("a"), [], FORWARD, state_machine=KeyValueStore(), storage=MemoryStorage()) as node:
+    async with RaftConsensus(NodeId("a"), [], FORWARD, state_machine=Counter(), storage=MemoryStorage()) as node:
         await node.start(transport)
         for call in (node.propose(ONE, timeout=0.01), node.read_index(timeout=0.01)):
             with pytest.raises(NotLeader, match="knows no members; list them in cluster_nodes"):

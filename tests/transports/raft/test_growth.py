@@ -45,7 +45,7 @@ async def test_new_node_learns_and_stores_the_founders_address(commands, tmp_pat
         await b.start(raft.GrpcRaftTransport(B, {}))
         await a.add_node(B, at_b)
         for number in range(commands):
-            await b.propose(raft.UserCommand(number))
+            await b.propose(raft.UserCommand({"Put": {"key": "k", "value": number}}))
         assert b.status().membership.addresses == ((str(B), at_b),)
     async with served(B, [], raft.DurableStorage(tmp_path)) as (b, _):
         transport = raft.GrpcRaftTransport(B, {})
@@ -82,7 +82,7 @@ async def test_own_address_for_the_founder_is_kept():
         await found(a, at_b)  # an address that is wrong for b
         await b.start(raft.GrpcRaftTransport(B, {A: at_a}))
         await a.add_node(B, at_b)
-        assert (await b.propose(raft.UserCommand(1))).index <= a.status().commit
+        assert (await b.propose(raft.UserCommand({"Delete": {"key": "k"}}))).index <= a.status().commit
 
 
 async def test_wildcard_address_is_not_passed_on():

@@ -84,3 +84,12 @@ def test_exceptions_that_are_evicted_or_exceed_a_report_are_not_taken_for_succes
         found = report("b", index, raised=many, applied=200_000)
         assert all(each in found.raised for each in range(max(index, found.known_from), found.last + 1))
         assert found.last >= index
+
+
+def test_unreachable_voter_is_not_awaited_and_a_report_on_other_entries_settles_nothing():
+    check = checking()
+    check.report_unreachable("c")
+    check.receive(report("b", 6))
+    assert check.verdict("a", 0.1) is Verdict.PENDING
+    check.receive(report("b", 5, raised=[5]))
+    assert check.verdict("a", 0.1) is Verdict.CONFIRMED

@@ -4,7 +4,6 @@ import json
 import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from math import inf
 
 import anyio
 import pytest
@@ -134,8 +133,7 @@ def open_storage(request, tmp_path):
 @pytest.fixture(autouse=True)
 def _read_ahead_without_a_clock(monkeypatch):
     """Let other tasks run after each piece of a generator, and read it to its end on any machine."""
-    monkeypatch.setattr(snapshot_reader, "_BATCH", 0)
-    monkeypatch.setattr(snapshot_reader, "_MAX_PAUSE", inf)
+    monkeypatch.setattr(snapshot_reader, "BATCH_SECONDS", 0)
 
 
 @pytest.mark.parametrize("kind", [GeneratorLedger, IteratorLedger])

@@ -161,10 +161,10 @@ async def test_exception_in_apply_fails_only_that_proposal(name, caplog):
 @pytest.mark.parametrize("name", [*CONTAINED, "wrong type"])
 async def test_failed_snapshot_is_logged_and_retried_while_proposals_continue(name, caplog):
     machine = Machine()
-    machine.where, machine.given = "snapshot", "text"
     if name != "wrong type":
         machine.raised = await ending(name)
     async with alone(machine) as consensus:
+        machine.where, machine.given = "snapshot", "text"
         with logged(caplog, 2):
             while machine.ended < 2:
                 await consensus.propose(bad("good"))
