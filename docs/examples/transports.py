@@ -30,7 +30,7 @@ from orbit_net.raft import (
     RaftConfig,
     RaftConsensus,
     RaftService,
-    UserCommand,
+    ReplicatedKeyValue,
 )
 from orbit_net.server import Server
 from orbit_net.transactions import (
@@ -129,7 +129,7 @@ async def main() -> None:
             await raft.start(GrpcRaftTransport(node, addresses))
             watchers.start_soon(raft.wait_stopped)  # raises if Raft fails
         leader = await rafts[NODES[0]].wait_leader()
-        await rafts[leader].propose(UserCommand("hello"))
+        await ReplicatedKeyValue(rafts[leader]).put("greeting", "hello")
         print("raft: committed on", len(rafts), "nodes")
 
 

@@ -3,7 +3,6 @@
 import logging
 from functools import partial, wraps
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import create_autospec
 
 import pytest
@@ -113,7 +112,7 @@ def register(behaviour):
 
 INTERFACES = {
     # name: (a class that works, how to pass it, plain methods that are always needed, and those that may not be)
-    "state_machine": (Machine, lambda it: raft(state_machine=it), [], ["snapshot", "restore"]),
+    "state_machine": (Machine, lambda it: raft(state_machine=it), ["apply", "snapshot", "restore"], []),
     "storage": (MemoryStorage, lambda it: raft(storage=it), ["load", "persist"], ["compact", "close"]),
     "handler": (RaftEventHandler, lambda it: raft(handlers=[it]), [], []),
     "behaviour": (Account, register, ["apply"], ["initial"]),
@@ -163,7 +162,7 @@ def test_security_hook_that_would_never_run_is_rejected(hook):
 
 
 class Static:
-    apply = staticmethod(plain)
+    apply = snapshot = restore = staticmethod(plain)
 
 
 class AwaitableInterceptor:
@@ -188,7 +187,7 @@ def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate(capl
         def __call__(self, *arguments): ...
 
     node = NodeId("a")
-    for machine in (create_autospec(KeyValueStore, instance=True), SimpleNamespace(apply=Proxy())):
+    for machine in (create_autospec(KeyValueStore, instance=True), made(Machine, apply=Proxy())):
         assert RaftConsensus(node, [node], state_machine=machine, storage=MemoryStorage()).node_id == node
     assert not caplog.records
 
@@ -196,7 +195,7 @@ def test_mocks_and_proxies_are_not_judged_by_the_function_that_they_imitate(capl
 def test_unusual_objects_that_work_are_accepted(caplog):
     raft(state_machine=Static)
     raft(state_machine=KeyValueStore())
-    raft(state_machine=made(apply=wraps(coroutine)(lambda *_: None)))  # the decorator may run the body
+    raft(state_machine=made(Machine, apply=wraps(coroutine)(lambda *_: None)))  # the decorator may run the body
     register(made(initial=plain))  # an actor that is only read
     TransactionNode(NODE, made(resolve_node=lambda _, node: coroutine()))
     Server([], interceptors=[AwaitableInterceptor, CallLogging(), lambda call, proceed: proceed(call)])

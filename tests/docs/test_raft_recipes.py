@@ -184,7 +184,7 @@ async def test_callers_with_a_deadline_take_over_the_lock_of_a_dead_holder(recip
         await start(cluster, KeyValueStore)
         await recipes.acquire(values_of(cluster, C), "reports", "c")
         if restarts:
-            await restart_from_snapshot(cluster, B, KeyValueStore, None)
+            await restart_from_snapshot(cluster, B, KeyValueStore, {"Delete": {"key": "fill"}})
         await cluster.stop(C)
         began, token = anyio.current_time(), None
         for _ in range(20):

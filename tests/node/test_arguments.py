@@ -101,7 +101,7 @@ def test_key_value_client_needs_its_store_if_the_state_machine_is_another_kind()
     [
         ("", set()),
         ("invoke=print", {"streams"}),
-        ("state_machine=type('Machine', (), {'apply': lambda self, index, command: 0})()", {"raft"}),
+        ("state_machine=type('Machine', (), dict.fromkeys(['apply', 'snapshot', 'restore'], print))()", {"raft"}),
         ("participants={}", {"transactions.node", "transactions.storage"}),
     ],
 )

@@ -352,7 +352,7 @@ async def raft_node(way):
             node,
             add_node=[B, TARGET],
             move_node=[B, TARGET],
-            propose=[raft.UserCommand(1)],
+            propose=[raft.UserCommand({"Delete": {"key": "k"}})],
             read_index=[],
             remove_node=[B],
             transfer_leadership=[B],

@@ -200,6 +200,6 @@ async def test_proposal_on_a_follower_ends_its_span_with_not_leader():
             with pytest.raises(NotLeader):
                 await other.kv.put("k", "v")
             with pytest.raises(ConfigurationError):
-                await leader.consensus.propose(UserCommand(1), timeout="soon")
+                await leader.consensus.propose(UserCommand({"Delete": {"key": "k"}}), timeout="soon")
     [span] = finished()
     assert (span.name, span.status.description) == ("Propose", "NotLeader")

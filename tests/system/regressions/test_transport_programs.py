@@ -9,7 +9,7 @@ from orbit_net import orbit_rs as orbit
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, StorageError, TransactionAborted, TransactionRefused
 from orbit_net.proto.orbit.shared import HealthCheckRequest
-from orbit_net.raft import KeyValueStore, MemoryStorage, ReplicatedKeyValue, UserCommand
+from orbit_net.raft import KeyValueStore, MemoryStorage, ReplicatedKeyValue
 from orbit_net.server import Server
 from orbit_net.testing import virtual_time
 from orbit_net.transactions import ParticipantConfig, TransactionNode
@@ -42,10 +42,11 @@ async def leader(transport=None, **options):
 async def test_command_for_an_async_apply_is_not_acknowledged():
     class Ledger:
         async def apply(self, index, command): ...
+        def snapshot(self): ...
+        def restore(self, data): ...
 
-    async with leader(state_machine=Ledger(), storage=MemoryStorage()) as raft:
-        with pytest.raises(ConfigurationError, match="apply"):
-            await raft.propose(UserCommand(1))
+    with pytest.raises(ConfigurationError, match="apply is 'async def'"):
+        orbit.RaftConsensus(NODE, [NODE], state_machine=Ledger(), storage=MemoryStorage())
 
 
 async def test_raft_state_machine_without_a_storage_is_refused():

@@ -57,9 +57,9 @@ async def raft(folder, disk):
     async with RaftConsensus(NODE, [NODE], state_machine=KeyValueStore(), storage=DurableStorage(folder)) as node:
         await node.start(GrpcRaftTransport(NODE, {}))
         await node.wait_leader()
-        await node.propose(UserCommand(1))
+        await node.propose(UserCommand({"Delete": {"key": "first"}}))
         disk.hang()
-        await node.propose(UserCommand(2))
+        await node.propose(UserCommand({"Delete": {"key": "second"}}))
 
 
 async def decisions(folder, disk):
