@@ -110,9 +110,14 @@ class Life(Cluster):
         self._backup = None
 
     def _back_up(self):
-        """Copy the state of the leader, as soon as there is one."""
-        self.world.run(when=lambda: any(member.leads and member.consensus.status().applied for member in self._all()))
-        leader = max((member for member in self._all() if member.leads), key=lambda one: one.consensus.status().applied)
+        """Copy the state of the leader, as soon as there is one that is between two commands."""
+
+        def leaders():
+            nodes = [member for member in self._all() if member.leads and member.consensus.status().applied]
+            return [member for member in nodes if member.consensus._node.driver.can_snapshot()]
+
+        self.world.run(when=leaders)
+        leader = max(leaders(), key=lambda one: one.consensus.status().applied)
         status = leader.consensus.status()
         self._backup = status.applied, status.term, leader.machine.snapshot()
 
