@@ -373,11 +373,16 @@ class RaftNode:
 
     # --- application interface -------------------------------------------------------------------
 
-    async def propose(self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True) -> Applied:
-        """Replicate a command that changes no members, and return once it has been applied on this node."""
+    async def propose(
+        self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True, is_checked: bool = False
+    ) -> Applied:
+        """Replicate a command that changes no members, and return once it has been applied on this node.
+
+        ``is_checked`` is for a built-in client, whose commands its state machine is known to act on.
+        """
         try:
             driver = self._here()
-            if isinstance(command, UserCommand):
+            if not is_checked and isinstance(command, UserCommand):
                 if self._lacks_machine:
                     raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
                 check_user_command(command)

@@ -198,6 +198,7 @@ class ReplicatedKeyValue:
 
     async def delete(self, key: str) -> Any:
         """Delete a key and return its previous value."""
+        _check_key(key)
         return _detached((await self._propose({"Delete": {"key": key}})).result)  # a snapshot may still have it
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
@@ -236,7 +237,7 @@ class ReplicatedKeyValue:
 
     def _propose(self, command: dict[str, Any]) -> Awaitable[Applied]:
         self._check_machine()
-        return self._raft.propose(UserCommand(command))
+        return self._raft.propose(UserCommand(command), is_checked=True)
 
     def _check_machine(self) -> None:
         if self._lacks_machine:
