@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -26,7 +26,7 @@ from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
 from orbit_net._transports.raft.applying.applier import restore_at_start
 from orbit_net._transports.raft.applying.waiters import Applied, Conditions
-from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, UserCommand, encode_command
+from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, UserCommand, check_user_command, encode_command
 from orbit_net._transports.raft.core.cluster_id import with_latest_id
 from orbit_net._transports.raft.core.log import EntryId, RaftLog
 from orbit_net._transports.raft.core.membership import Membership
@@ -46,9 +46,16 @@ from orbit_net._transports.raft.sending.basic_messages import completed_request
 from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_calls
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
 from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
+from orbit_net._transports.raft.snapshots.initial_state import read_initial_state, take_initial_state
 from orbit_net._transports.raft.snapshots.intake import SnapshotIntake
-from orbit_net._transports.raft.state_machine import NO_STATE_MACHINE, NoStateMachine, is_incremental, why_unusable
-from orbit_net._transports.raft.storage.contract import persist
+from orbit_net._transports.raft.state_machine import (
+    NO_STATE_MACHINE,
+    NoStateMachine,
+    check_state_machine,
+    companion_of_apply,
+    is_incremental,
+)
+from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
@@ -65,12 +72,15 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
+    from orbit_net._transports.raft.core.outcomes import OutcomeQuery, OutcomeReport
     from orbit_net._transports.raft.forwarding.intake import Reply
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
     from orbit_net._transports.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._transports.raft.storage.memory import Recovered, Storage
     from orbit_net._transports.raft.transport import MessageTransport, RaftTransport, UnaryTransport
     from orbit_net.security import ClusterSecurity
+
+T = TypeVar("T")
 
 _GAP_ADVICE: Final = (
     "To recover it from the other nodes, start this node with an empty storage and cluster_nodes=[]. "
@@ -88,7 +98,7 @@ def recover(
     random: Random,
     objection: str | None = None,
 ) -> tuple[RaftCore, Iterable[bytes] | None]:
-    """Load ``storage``, and return the core and the data to restore ``machine`` from, if there is a snapshot. Blocks.
+    """Load ``storage``, and return the core and the data to restore ``machine`` from, if any is stored. Blocks.
 
     ``first`` is the initial membership, which counts until the log has an entry. Raises :class:`StorageError`, or
     :class:`ConfigurationError` if the log is another node's, or is new and there is an ``objection`` to ``first``.
@@ -110,8 +120,11 @@ def recover(
         persist(storage, hard_state if stored.empty else None, snapshot, ())
     data = None
     if snapshot.index:
-        # What is needed in one piece is read here, off the event loop.
-        data = snapshot.data if is_incremental(machine) else [b"".join(snapshot.data)]
+        data = snapshot.data
+    elif has_entries and not isinstance(machine, NoStateMachine):
+        data = read_initial_state(snapshot.data, where=storage)
+    if data is not None and not is_incremental(machine):
+        data = [b"".join(data)]  # what is needed in one piece is read here, off the event loop
     log = RaftLog(*with_latest_id(snapshot, stored.entries), log_id=stored.log_id)
     return RaftCore(node, log, hard_state, config=config, random=random), data
 
@@ -205,12 +218,14 @@ class RaftNode:
                 "a Raft node with a state machine needs storage=, or acknowledged writes are lost at a restart: pass "
                 "storage=DurableStorage(folder), or storage=MemoryStorage() if that is intended"
             )
+        if state_machine is not None:
+            check_state_machine(state_machine)
         self.node_id = node_id
         self.config = config
         self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self.storage: Storage = MemoryStorage() if storage is None else storage
         self.replies = ReplyRouter()
-        self.snapshots = SnapshotIntake(config.max_snapshot, getattr(storage, "directory", None))
+        self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))
         self.recognition = PeerAuthenticator(node_id, security)
         self.events = EventNotifier(node_id, handlers)
         self.driver: Driver | None = None
@@ -219,7 +234,7 @@ class RaftNode:
         self.witnesses: Collection[NodeId] | None = None
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self.leader_listeners = self._notifications.listeners
-        self._cannot_apply = None if state_machine is None else why_unusable(state_machine)
+        self._check_known: Callable[[UserCommand], None] | None = companion_of_apply(state_machine, "_check_known")
         self._lacks_machine = state_machine is None
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._random = random
@@ -273,6 +288,7 @@ class RaftNode:
         self.driver = Driver(
             core, self.storage, self.state_machine, self.config, send=router.send, changed=self._on_turn
         )
+        self.driver.outcomes.send = getattr(transport, "_query_outcome", None)
         self.transport = sender
         if self.config.forward:
             intake = self._forward_intake = ForwardIntake(self.driver)
@@ -304,15 +320,21 @@ class RaftNode:
             random=self._random,
             objection=objection,
         )
-        if type(storage) is MemoryStorage:  # a subclass may block
-            # Virtual time would pass during the wait for a thread, and a test's other nodes would hold elections.
-            await checkpoint()
-            core, data = load()
-        else:
-            core, data = await run_watched(storage, load, is_bulk=True)
+        core, data = await self._in_storage(load)
         if data is not None:
             await restore_at_start(machine, data)
+        elif not (core.log.last_index or self._lacks_machine):
+            initial = replace(core.log.snapshot, data=await take_initial_state(machine, directory_of(storage)))
+            # With the hard state: this write may be the first, and the log must still be known as new afterwards.
+            await self._in_storage(partial(persist, storage, core.hard_state, initial, ()))
         return core
+
+    async def _in_storage(self, work: Callable[[], T]) -> T:
+        if type(self.storage) is not MemoryStorage:  # a subclass may block
+            return await run_watched(self.storage, work, is_bulk=True)
+        # Virtual time would pass during the wait for a thread, and a test's other nodes would hold elections.
+        await checkpoint()
+        return work()
 
     async def _run(self, driver: Driver) -> None:
         def max_stall() -> float:
@@ -351,14 +373,21 @@ class RaftNode:
 
     # --- application interface -------------------------------------------------------------------
 
-    async def propose(self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True) -> Applied:
-        """Replicate a command that changes no members, and return once it has been applied on this node."""
+    async def propose(
+        self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True, is_checked: bool = False
+    ) -> Applied:
+        """Replicate a command that changes no members, and return once it has been applied on this node.
+
+        ``is_checked`` is for a built-in client, whose commands its state machine is known to act on.
+        """
         try:
-            if self._cannot_apply is not None:
-                raise ConfigurationError(self._cannot_apply)
             driver = self._here()
-            if self._lacks_machine and isinstance(command, UserCommand):
-                raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
+            if not is_checked and isinstance(command, UserCommand):
+                if self._lacks_machine:
+                    raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
+                check_user_command(command)
+                if self._check_known is not None:
+                    self._check_known(command)
             if forward and self._forwarder is not None:
                 return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
             return Applied(
@@ -385,8 +414,11 @@ class RaftNode:
         """Wait until the local state machine has applied everything committed before this call; return that index."""
         driver = self.running()
         if forward and self._forwarder is not None:
-            return await self._forwarder.read_index(self.config.limit(timeout))
-        _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
+            index = await self._forwarder.read_index(self.config.limit(timeout))
+        else:
+            _, index = await self._settle(driver, self.config.limit(timeout), driver.read_index())
+        if driver.is_in_doubt:  # the command that has raised may have left a part of its changes
+            await self.wait_until(lambda: not driver.is_in_doubt, timeout)
         return int(index)
 
     def is_leader(self) -> bool:
@@ -686,6 +718,10 @@ class RaftNode:
         if self._forward_intake is None:  # created on first use, because it runs after every turn
             self._forward_intake = ForwardIntake(self.started())
         self._forward_intake.receive(request, reply)
+
+    def receive_query(self, query: OutcomeQuery, reply: Callable[[OutcomeReport], None]) -> None:
+        """Queue an authenticated node's query about the outcome of an entry."""
+        self.started().outcomes.receive_query(query, reply)
 
     def unreachable(self, node: str) -> None:
         """Report that messages to ``node`` were lost. Called by the transport."""

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeGuard, runtime_checkable
 
 from orbit_net._base.contracts import Method, implements
 from orbit_net._base.public import set_module
 from orbit_net._transports.raft.commands import UserCommand
-from orbit_net.errors import ConfigurationError, StateMachineFailed
+from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net.model import NodeId
-
-_log: Final = logging.getLogger("orbit_net.raft")
 
 NO_STATE_MACHINE: Final = "this Raft node has no state machine, so it cannot %s: pass state_machine= on every member"
 
@@ -30,10 +27,10 @@ class StateMachine(Protocol):
     """
 
     def apply(self, index: int, command: RaftCommand, /) -> Any:
-        """Apply a committed command. The return value or exception goes to the proposer, and the node continues.
+        """Apply a committed command. The return value or exception goes to the proposer.
 
-        A node without that proposer logs the exception as a warning, unless it is a ``GRPCError``.
-        :class:`~orbit_net.errors.StateMachineFailed` is not a result: it stops this node before the command.
+        After an exception other than a ``GRPCError``, the node queries the voters, and stops if one of them has applied
+        the command without an exception. :class:`~orbit_net.errors.StateMachineFailed` always stops this node.
 
         A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
         :class:`RaftError`.
@@ -41,7 +38,10 @@ class StateMachine(Protocol):
         ...
 
     def snapshot(self) -> bytes:
-        """Return the whole state as bytes. If this raises, the error is logged and no snapshot is taken."""
+        """Return the whole state as bytes. If this raises, the error is logged and no snapshot is taken.
+
+        A node with an empty log also calls it at its start, which fails if this raises.
+        """
         ...
 
     def restore(self, data: bytes, /) -> None:
@@ -65,8 +65,8 @@ class IncrementalStateMachine(Protocol):
     def snapshot_pieces(self) -> Iterator[bytes]:
         """Return the current state in chunks of about 1 MB.
 
-        Freeze the state before returning, or in a generator before the first ``yield``, because commands are applied
-        during the iteration. They wait only for the first 0.5 s and 64 MiB of a generator.
+        If this method contains ``yield``, commands wait until it has ended. If it returns an iterator, they are applied
+        during the iteration, so freeze the state before returning.
         """
         ...
 
@@ -81,31 +81,25 @@ class IncrementalStateMachine(Protocol):
 AnyStateMachine: TypeAlias = StateMachine | IncrementalStateMachine
 
 
-_METHODS: Final = (
-    Method("apply", ("index", "command")),
-    # A log that stays short needs no snapshot.
-    Method("snapshot", is_required=False),
-    Method("restore", ("data",), is_required=False),
+_APPLY: Final = Method("apply", ("index", "command"))
+_METHODS: Final = (_APPLY, Method("snapshot"), Method("restore", ("data",)))
+_INCREMENTAL_METHODS: Final = (
+    _APPLY,
+    Method("snapshot_pieces", is_plain=False),
+    Method("restore_pieces", ("pieces",), is_plain=False),
 )
 
 
 def check_state_machine(machine: object) -> None:
-    """Raise :class:`ConfigurationError` if it is certain that ``machine`` could not apply commands."""
-    methods = _METHODS[:1] if is_incremental(machine) else _METHODS
+    """Raise :class:`ConfigurationError` if it is certain that ``machine`` cannot apply, snapshot or restore."""
+    methods = _INCREMENTAL_METHODS if is_incremental(machine) else _METHODS
     implements("state_machine", machine, "a StateMachine, such as KeyValueStore()", methods)
 
 
-def why_unusable(machine: object) -> str | None:
-    """Return why ``machine`` could not apply commands, if that is certain, and log it.
-
-    It is not an error yet: a cluster that only elects a leader never needs ``apply``.
-    """
-    try:
-        check_state_machine(machine)
-    except ConfigurationError as error:
-        _log.warning("this Raft node will reject every proposal: %s", error)
-        return str(error)
-    return None
+def companion_of_apply(machine: object, name: str) -> Any:
+    """Return a built-in state machine's method ``name``, or None if it has none or its ``apply`` is overridden."""
+    owner = next((each for each in (machine, *type(machine).__mro__) if "apply" in getattr(each, "__dict__", ())), None)
+    return getattr(machine, name, None) if name in getattr(owner, "__dict__", ()) else None
 
 
 def is_incremental(machine: object) -> TypeGuard[IncrementalStateMachine]:

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net.errors import ConfigurationError, OutcomeUnknown, RaftError, StorageError
+from orbit_net.errors import ConfigurationError, EncodeError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig, RaftConsensus, StateMachine, UserCommand
 
@@ -22,7 +22,7 @@ async def later():
 
 
 class Ledger(StateMachine):
-    """Returns a coroutine for the command "defer", and an awaitable of another kind for "task". It lacks restore."""
+    """Returns a coroutine for the command "defer", and an awaitable of another kind for "task"."""
 
     def __init__(self):
         self.entries = []
@@ -38,10 +38,24 @@ class Ledger(StateMachine):
     def snapshot(self):
         return b"state"
 
+    def restore(self, data):
+        self.entries = []
+
 
 class Task:
     def __await__(self):
         return later().__await__()
+
+
+class WithoutRestore(StateMachine):
+    def apply(self, index, command): ...
+
+    def snapshot(self): ...
+
+
+class DeferringRestore(Ledger):
+    def restore(self, data):
+        return later()
 
 
 class AsyncRestore(Ledger):
@@ -98,25 +112,26 @@ class WithoutIndex(Ledger):
         (Generating(), "is a generator function"),
         (Misspelt(), r"lacks apply\(index, command\)"),
         (WithoutIndex(), "has the wrong parameters"),
+        (WithoutRestore(), r"lacks restore\(data\)"),
+        (AsyncRestore(), "AsyncRestore.restore is 'async def'"),
         (Ledger, "pass an instance"),
         ("folder", "str, which lacks"),
     ],
 )
-async def test_unusable_state_machine_elects_a_leader_but_rejects_proposals(machine, reason, caplog):
-    async with RaftConsensus(NODE, [NODE], state_machine=machine, storage=MemoryStorage()) as consensus:
-        assert "will reject every proposal" in caplog.text
-        await lead(consensus)
-        index = await consensus.read_index()
-        with pytest.raises(ConfigurationError, match=reason):
-            await consensus.propose(UserCommand(1))
-        assert await consensus.read_index() == index
+async def test_unusable_state_machine_is_refused_by_the_constructor(machine, reason):
+    with pytest.raises(ConfigurationError, match=reason):
+        RaftConsensus(NODE, [NODE], state_machine=machine, storage=MemoryStorage())
 
 
-async def test_members_can_be_changed_although_apply_is_async():
-    async with RaftConsensus(NODE, [NODE], state_machine=Asynchronous(), storage=MemoryStorage()) as consensus:
+@pytest.mark.parametrize("value", ["HeartBeat", {"ElectLeader": {"key": "a"}}, {"NodeJoin": 1}, {"NodeLeave": None}])
+async def test_user_command_in_the_form_of_a_raft_command_is_refused(value):
+    ledger = Ledger()
+    async with RaftConsensus(NODE, [NODE], state_machine=ledger, storage=MemoryStorage()) as consensus:
         await lead(consensus)
-        index = await consensus.read_index()
-        assert await consensus.add_node(PEER, "unix:absent", learner=True) > index
+        with pytest.raises(EncodeError, match="Raft's own commands"):
+            await consensus.propose(UserCommand(value))
+        await consensus.propose(UserCommand({"text": value}))
+    assert ledger.entries == [UserCommand({"text": value})]
 
 
 async def test_transport_of_another_node_is_reported(caplog):
@@ -132,16 +147,15 @@ async def test_other_coroutine_is_a_result_for_the_proposer():
         assert await applied.result is None
 
 
-@pytest.mark.parametrize("kind", [Ledger, AsyncRestore])
-async def test_node_does_not_start_on_a_snapshot_that_restore_has_not_loaded(kind):
+async def test_node_does_not_start_on_a_snapshot_that_restore_has_not_loaded():
     storage = Reopenable()
-    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=kind(), storage=storage) as consensus:
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=DeferringRestore(), storage=storage) as consensus:
         await lead(consensus)
         for number in range(3):
             await consensus.propose(UserCommand(number))
         await anyio.sleep(1)
     assert storage.snapshot.index
-    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=kind(), storage=storage) as consensus:
+    async with RaftConsensus(NODE, [NODE], CONFIG, state_machine=DeferringRestore(), storage=storage) as consensus:
         with pytest.raises(TypeError, match="restore"):
             await lead(consensus)
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections import Counter, OrderedDict, defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
-from orbit_net._transports.raft.commands import UserCommand
+from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict
+from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, peek
+from orbit_net._transports.raft.key_value.lookalikes import LookalikeGuard, has_lookalikes, is_lookalike
 from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net.errors import ConfigurationError, EncodeError
 
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import Applied
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.consensus import RaftConsensus
-
-_log: Final = logging.getLogger("orbit_net.raft")
 
 _OTHER_STORE: Final = (
     "%s does not apply its commands to the store of a ReplicatedKeyValue: pass that store as state_machine="
@@ -59,11 +57,27 @@ class KeyValueStore:
             case UserCommand({"Delete": {"key": str(key)}}):
                 return self.values.pop(key, None)
             case UserCommand({"CompareAndSet": {"key": str(key), "expected": expected, "value": value}}):
-                if self.values.get(key) != expected:
+                if peek(self.values, key) != expected:
                     return False
                 self.values[key] = value
                 return True
         return None
+
+    def _check_known(self, command: UserCommand) -> None:
+        """Raise :class:`EncodeError` for a command that :meth:`apply` would ignore. Raft calls this at a proposal."""
+        match command.value:
+            case {"Put": {"key": str(), "value": _}} | {"Delete": {"key": str()}}:
+                return
+            case {"CompareAndSet": {"key": str(), "expected": _, "value": _}}:
+                return
+        raise EncodeError(
+            "cannot propose this UserCommand: a KeyValueStore would ignore it. Write through ReplicatedKeyValue, or "
+            "override apply() in a subclass for commands of your own"
+        )
+
+    def _new_append_guard(self) -> LookalikeGuard:
+        """Return the check that a Raft leader runs before it appends a command."""
+        return LookalikeGuard(lambda key: peek(self.values, key))
 
     def snapshot(self) -> bytes:
         """Return all values as one JSON object. Raft uses :meth:`snapshot_pieces`, unless a subclass overrides this."""
@@ -155,7 +169,7 @@ class ReplicatedKeyValue:
 
     ``store`` is the state machine of ``consensus``, which is the default, or one to which that passes its commands.
     If the state machine is a plain :class:`KeyValueStore`, any other store raises :class:`ConfigurationError`. So do
-    the methods, if ``consensus`` has no state machine.
+    the methods, if ``consensus`` has no state machine, and :meth:`put`, if its command has not reached ``store``.
     """
 
     def __init__(self, consensus: RaftConsensus, store: KeyValueStore | None = None) -> None:
@@ -177,18 +191,28 @@ class ReplicatedKeyValue:
         _check_key(key)
         applied = await self._propose({"Put": {"key": key, "value": value}})
         if self._is_unproven:
-            self._is_unproven = False
             if not (getattr(self._store, "_has_applied", True) or key in self._store.values):
-                _log.warning(_OTHER_STORE, self._raft.node_id)
+                raise ConfigurationError(_OTHER_STORE % self._raft.node_id)
+            self._is_unproven = False
         return applied.index
 
     async def delete(self, key: str) -> Any:
         """Delete a key and return its previous value."""
+        _check_key(key)
         return _detached((await self._propose({"Delete": {"key": key}})).result)  # a snapshot may still have it
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
-        """Set a value if the current one equals ``expected`` (None for absent), and return whether it did."""
+        """Set a value if the current one equals ``expected`` (None for absent), and return whether it did.
+
+        As in JSON, a boolean equals no number. An ``expected`` that contains a boolean, 0 or 1 costs a read.
+        """
         _check_key(key)
+        as_json = _read(encode_command(UserCommand(expected)))
+        if has_lookalikes(as_json):
+            self._check_machine()
+            await self._raft.read_index()
+            if is_lookalike(peek(self._store.values, key), as_json):
+                return False
         applied = await self._propose({"CompareAndSet": {"key": key, "expected": expected, "value": value}})
         return bool(applied.result)
 
@@ -201,19 +225,19 @@ class ReplicatedKeyValue:
         self._check_machine()
         # A deposed leader may not know it yet and have stale data, so confirm leadership with a majority first.
         await self._raft.read_index()
-        value = self._store.values.get(key)
+        value = peek(self._store.values, key)
         if type(value) not in _CONTAINERS:
             return value
         # One heartbeat round confirms many reads. Their copies take turns, so that they do not delay the next round.
         queue = current_fair_queue()
         if queue.is_full(LARGE):
             await queue.wait(ReplicatedKeyValue, LARGE)  # one source for all, since a subclass may be unhashable
-            value = self._store.values.get(key)  # a subclass of the store may change a value in place
+            value = peek(self._store.values, key)  # a subclass of the store may change a value in place
         return _detached(value)
 
     def _propose(self, command: dict[str, Any]) -> Awaitable[Applied]:
         self._check_machine()
-        return self._raft.propose(UserCommand(command))
+        return self._raft.propose(UserCommand(command), is_checked=True)
 
     def _check_machine(self) -> None:
         if self._lacks_machine:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -16,6 +16,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.raft.applying.applier import Applier, MachineFailed
+from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
 from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._transports.raft.core.log import commit_matching
 from orbit_net._transports.raft.core.messages import Role
@@ -25,7 +26,8 @@ from orbit_net._transports.raft.snapshots.compactor import Compactor
 from orbit_net._transports.raft.snapshots.intake import with_progress
 from orbit_net._transports.raft.snapshots.reader import SnapshotReader
 from orbit_net._transports.raft.snapshots.restore_notice import RestoreNotice
-from orbit_net._transports.raft.storage.contract import persist
+from orbit_net._transports.raft.state_machine import NoStateMachine
+from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.writer import StorageWriter
 from orbit_net.errors import (
@@ -43,9 +45,9 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._transports.common.feature_settings import RaftConfig
-    from orbit_net._transports.raft.core.log import EntryId
+    from orbit_net._transports.raft.core.log import EntryId, RaftLog
     from orbit_net._transports.raft.core.membership import Membership
-    from orbit_net._transports.raft.core.messages import Message, Ready
+    from orbit_net._transports.raft.core.messages import Context, Message, Ready
     from orbit_net._transports.raft.core.raft import RaftCore
     from orbit_net._transports.raft.running.node_stats import NodeReport
     from orbit_net._transports.raft.state_machine import AnyStateMachine
@@ -56,6 +58,13 @@ _log = logging.getLogger("orbit_net.raft")
 
 _INBOX: Final = 4_096
 """Maximum queued messages, and local requests. Further messages are dropped and further requests rejected."""
+
+
+class AppendGuard(Protocol):
+    """A built-in state machine's check of the commands that a leader appends."""
+
+    def check(self, command: bytes, log: RaftLog, applied: int) -> None:
+        """Raise :class:`ProposalDropped` if ``command`` must not follow ``log``, which is applied up to ``applied``."""
 
 
 class Driver:
@@ -86,7 +95,13 @@ class Driver:
         self._storage = storage
         self._machine = state_machine
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
-        self._applier = Applier(state_machine, self.waiters, core.log.applied, wake=self._ask_turn)
+        self.outcomes = OutcomeExchange(
+            core,
+            max(config.election_timeout),
+            is_witness=not isinstance(state_machine, NoStateMachine),
+            wake=self._ask_turn,
+        )
+        self._applier = Applier(state_machine, self.waiters, self.outcomes, core.log.applied, wake=self._ask_turn)
         self._compactor = Compactor(
             core,
             storage,
@@ -96,6 +111,8 @@ class Driver:
             failed=self._fail,
             watch=self._writer.watch,
         )
+        new_guard = getattr(type(state_machine), "_new_append_guard", None)
+        self._append_guard: AppendGuard | None = None if new_guard is None else new_guard(state_machine)
         self._config = config
         self._send = self._send_unchanged = send
         self._restore_notice: RestoreNotice | None = None
@@ -135,7 +152,7 @@ class Driver:
         waiter = PendingRequest()
 
         def append() -> None:
-            index = self.core.propose(command, timestamp=_now())
+            index = self.append(command)
             self.waiters.expect(waiter, index, self.core.term)
 
         self._enqueue(append, waiter)
@@ -147,12 +164,19 @@ class Driver:
         waiter = report.proposal()
 
         def append() -> None:
-            index = self.core.propose(command, timestamp=_now(), context=waiter.context)
+            index = self.append(command, waiter.context)
             self.waiters.expect(waiter, index, self.core.term)
             report.appended(waiter)
 
         self._enqueue(append, waiter)
         return waiter
+
+    def append(self, command: bytes, context: Context = ()) -> int:
+        """Append a command to the leader's log inside a turn, and return its index. Raises like the core's method."""
+        core = self.core
+        if self._append_guard is not None and core.role is Role.LEADER:
+            self._append_guard.check(command, core.log, self._applier.index)
+        return core.propose(command, timestamp=_now(), context=context)
 
     def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
         """Keep a request for a later turn, and return True, until a new cluster has committed its first entry.
@@ -278,7 +302,7 @@ class Driver:
 
     def read_snapshot(self) -> SnapshotReader:
         """Start a snapshot of the state machine at the applied index."""
-        return SnapshotReader(self._machine, self._applier)
+        return SnapshotReader(self._machine, self._applier, directory_of(self._storage))
 
     def forget(self, waiter: PendingRequest) -> None:
         """Drop the waiter of an abandoned proposal. The proposal may still be applied."""
@@ -379,8 +403,10 @@ class Driver:
                 self._check_disk()
             while self.core.has_ready:
                 self._execute(self.core.ready())
-            if self._applier.busy:
+            if self._applier.busy or self._applier.failure is not None:
                 self._apply()
+            if self.outcomes.poll(self._applier.index):
+                self.announce_commit()  # the voters respond only once they have applied the entry
             if elapsed:
                 self._has_applied = False
                 self._compactor.look()
@@ -408,7 +434,10 @@ class Driver:
 
     def _apply(self) -> None:
         self._has_applied = True
+        was_in_doubt = self._applier.failure is not None
         self._applier.work()
+        if was_in_doubt:  # if every command raises, no tick finds the applier between two entries
+            self._compactor.look()
         if self._applier.busy:
             self._ask_turn()
         if self._restore_notice is not None and self._applier.index >= self._restore_notice.index:
@@ -494,6 +523,10 @@ class Driver:
             self._send = self._restore_notice.send
         if observed.raft is not None:
             self._reporting().logged(ready.entries)
+        # After a crash, a log that is still empty would take the restored state for the initial one.
+        holds_restore = ready.snapshot is not None and not self._applier.index
+        if holds_restore:
+            self._applier.pause()
 
         def write() -> None:
             if ready.snapshot is None:
@@ -505,6 +538,8 @@ class Driver:
 
         def written() -> None:
             self._disk.end_write()
+            if holds_restore:
+                self._applier.resume()
             if observed.raft is not None:
                 self._reporting().stored(ready.entries)
             self._send_all(ready.messages_after_persist)
@@ -527,6 +562,11 @@ class Driver:
     def is_restoring(self) -> bool:
         """Whether the state machine has restored only a part of a snapshot."""
         return self._applier.is_restoring
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether ``apply`` has raised, and the node waits to learn whether it has on the other voters too."""
+        return self._applier.failure is not None
 
     @property
     def is_leader(self) -> bool:

@@ -6,16 +6,20 @@ import json
 
 from orbit_net.raft import UserCommand
 
-__all__ = ["Refused", "Registers", "SlowRegisters", "digest"]
+__all__ = ["LocalFault", "Refused", "Registers", "ReplayingRegisters", "SlowRegisters", "digest"]
 
 _STEP = 0.02
 """Seconds that a piece of a slow snapshot takes: long enough for the snapshot's reader to let other tasks run."""
 _MOST_STEPS = 40
-"""Pieces of the slowest snapshot, which outlasts the half second for which commands wait."""
+"""Pieces of the slowest snapshot."""
 
 
 class Refused(Exception):
     """Raised by the state machine for a ``fail`` command."""
+
+
+class LocalFault(Exception):
+    """Raised by one replica in place of applying a command."""
 
 
 def digest(before, index, command):
@@ -30,8 +34,13 @@ class Registers:
     def __init__(self):
         self.values = {}
         self.digest = 0
+        self.fails_alone = None
+        """If set, it returns whether this replica fails at an index."""
 
     def apply(self, index, command):
+        is_write = isinstance(command, UserCommand) and command.value[1] == "write"
+        if is_write and self.fails_alone is not None and self.fails_alone(self, index):
+            raise LocalFault(index)
         self.digest = digest(self.digest, index, command)
         match command:
             case UserCommand([_, "write", key, value]):
@@ -52,6 +61,24 @@ class Registers:
         self.digest, self.values = json.loads(data) if data else (0, {})
 
 
+class ReplayingRegisters(Registers):
+    """Registers that raise nothing at an index in ``tried``, like a state machine that stores its index."""
+
+    def __init__(self, tried):
+        super().__init__()
+        self._tried = tried
+
+    def apply(self, index, command):
+        is_replay = index in self._tried
+        self._tried.add(index)
+        try:
+            return super().apply(index, command)
+        except Refused:
+            if not is_replay:
+                raise
+        return None
+
+
 class SlowRegisters(Registers):
     """Registers whose snapshot is a generator that takes time, so that the node handles messages meanwhile."""
 
@@ -60,10 +87,10 @@ class SlowRegisters(Registers):
         self._host = host
 
     def snapshot_pieces(self):
-        yield self.snapshot()
         for _ in range(self._host.world.random.randrange(_MOST_STEPS)):
             self._host.spend(_STEP)
             yield b" "
+        yield self.snapshot()
 
     def restore_pieces(self, pieces):
         self.restore(b"".join(pieces))
