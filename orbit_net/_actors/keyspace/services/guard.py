@@ -45,6 +45,8 @@ class Guard:
         self._gate = MemberGate(raft.node_id, raft.recognition.lists, security)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
         self._client_changes = LogRateLimiter(OUTAGE)
+        self.cluster_prefix: bytes | None = None
+        """The prefix of the cluster's own keys, on an ``OrbitNode``."""
         self.protection: Protection | None = None
         """The further checks of writes, on a node with ``directory.protected``."""
         self.before_revoke: Callable[[int], None] = lambda lease: None
@@ -70,6 +72,19 @@ class Guard:
         """Raise PERMISSION_DENIED unless the current call may read and write a range of keys."""
         if (reason := self.objection(key, range_end)) is not None:
             raise self._gate.refusal(current_call().peer, reason)
+
+    def check_range_deletion(self, key: bytes, range_end: bytes) -> None:
+        """Raise PERMISSION_DENIED for a range that overlaps the cluster's keys.
+
+        Nodes delete only single keys, so this rule needs no authentication, and holds for every caller.
+        """
+        prefix = self.cluster_prefix
+        if prefix is not None and range_end and overlaps(prefix, key, range_end):
+            raise GRPCError(
+                Status.PERMISSION_DENIED,
+                f"etcdserver: permission denied: the range overlaps the keys under {prefix.decode()}, which hold the "
+                "cluster's directory and the state of actors; delete a narrower range, or single keys",
+            )
 
     def check_operator(self) -> None:
         """Check a change of the members on an embedded server, which by default accepts one from any client."""

@@ -136,6 +136,7 @@ class KeyValueService(Guarded, KvBase):
         """Reject a deletion of protected keys, or one whose response would have more keys than that of a read may."""
         if self._guard.protection is not None:
             self._guard.protection.check_deletion(request)
+        self._guard.check_range_deletion(request.key, request.range_end)
         if request.prev_kv and request.range_end:
             count = self._keyspace.versions.count(*bounds(request.key, request.range_end))
             if count > _MAX_KEYS:

@@ -121,6 +121,7 @@ class RaftFeature(Feature):
             self.consensus, keys, addresses=dict(parts.members.peers), transport=parts.config.transport
         )
         parts.members.own = server.route
+        server.guard.cluster_prefix = f"{parts.config.directory.prefix}/".encode()
         server.guard.restrict(state.root, may_access_state)
         if parts.config.directory.protected:
             server.guard.protection = _new_protection(parts, keys, operators)
