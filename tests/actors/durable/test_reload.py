@@ -36,25 +36,67 @@ class User:
 
 
 class Users(Scripted[User]):
-    async def on_activate(self):
-        self.roles = self.state.roles
+    pass
 
 
 def fail():
     raise InvocationFailed("not allowed")
 
 
-async def test_failed_turn_cannot_change_state_through_a_retained_reference(actor_cluster, caplog):
-    kind = type("Users", (Users,), {})  # the warning is logged once for each class
-    cluster, shared = await actor_cluster(kind), ["read"]
-    ann, bob = cluster.actor(kind, "ann"), cluster.actor(kind, "bob")
+async def test_failed_turn_cannot_change_state_through_a_retained_reference(actor_cluster):
+    cluster, shared = await actor_cluster(Users), ["read"]
+    ann, bob = cluster.actor(Users, "ann"), cluster.actor(Users, "bob")
     for user in (ann, bob):
         await run(user, lambda self: setattr(self.state, "roles", shared))
-    for reach in (lambda self: self.roles, lambda self: self.state.roles, lambda self: shared):
+    for reach in (lambda self: self.state.roles, lambda self: shared):
         with pytest.raises(InvocationFailed, match="not allowed"):
             await run(ann, lambda self, reach=reach: (reach(self).append("admin"), fail()))
     assert [await run(user, lambda self: self.state.roles) for user in (ann, bob)] == [["read"]] * 2
-    assert "Users keeps a part of its state in self.roles" in caplog.text
+
+
+@pytest.mark.parametrize("part", [lambda state: state, lambda state: state.roles], ids=["state", "list"])
+async def test_turn_that_keeps_a_part_of_the_state_fails_and_leaves_no_reference(actor_cluster, part):
+    def keep(self):
+        self.state.limit = 1
+        self.kept = part(self.state)
+
+    ann = (await actor_cluster(Users)).actor(Users, "ann")
+    for turn, error in ((keep, r"attribute self\.kept"), (lambda self: (keep(self), fail()), "not allowed")):
+        await run(ann, lambda self: setattr(self, "kept", [self.state.limit]))
+        with pytest.raises(InvocationFailed, match=error):
+            await run(ann, turn)
+        assert await run(ann, lambda self: (self.state.limit, hasattr(self, "kept"))) == (100, False)
+
+
+async def test_activation_that_keeps_a_part_of_the_state_fails(actor_cluster):
+    class Keeping(Scripted[User]):
+        async def on_activate(self):
+            self.roles = self.state.roles
+
+    with pytest.raises(InvocationFailed, match=r"attribute self\.roles"):
+        await run((await actor_cluster(Keeping)).actor(Keeping), lambda self: self.roles.append("admin"))
+
+
+async def test_turn_that_keeps_a_field_of_a_google_message_fails(actor_cluster):
+    from google.protobuf.type_pb2 import Type
+
+    kind = scripted(Type)
+    with pytest.raises(InvocationFailed, match=r"attribute self\.kept"):
+        await run((await actor_cluster(kind)).actor(kind), lambda self: setattr(self, "kept", self.state.oneofs))
+
+
+async def test_actor_may_keep_copies_and_immutable_parts_of_its_state(actor_cluster):
+    def keep(self):
+        self.state.tags.append("new")
+        self.tags, self.point, self.pair = list(self.state.tags), self.state.point, self.state.pair
+        self.other = self.actor(kind, "other")
+
+    point = make_dataclass("Point", [("x", int, 0)], frozen=True)
+    fields = [("tags", list[str], field(default_factory=list)), ("point", point, point()), ("pair", tuple[int], (1,))]
+    kind = scripted(make_dataclass("Shape", fields))
+    actor = (await actor_cluster(kind)).actor(kind)
+    await run(actor, keep)
+    assert await run(actor, lambda self: (self.state.tags, self.tags)) == (["new"], ["new"])
 
 
 async def test_shared_default_factory_value_is_copied_for_each_actor(actor_cluster):

@@ -37,22 +37,19 @@ method.
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 import re
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from orbit_net._actors.durable.encoding import tags
 from orbit_net._actors.durable.encoding.assignments import Watch
 from orbit_net._actors.durable.encoding.attributes import Derived, derived
 from orbit_net._actors.durable.encoding.conversion import Mismatch, below, visiting, within
+from orbit_net._actors.durable.encoding.parts import parts_of
 from orbit_net._actors.durable.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.durable.encoding.values import Converters
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -62,7 +59,7 @@ _SAMPLES: Final = 32
 _SAMPLED: Final = 1 << 18
 """Characters of stored state that may be converted for that."""
 _MAX_REPORTED: Final = 256
-"""Maximum unknown fields and attributes that are logged per actor class."""
+"""Maximum unknown fields that are logged per actor class."""
 
 
 class Defaults(Enum):
@@ -199,7 +196,7 @@ class StateCodec:
 
     def _write_new(self, state: Any) -> StoredState:
         """Write a state that only constructors have touched."""
-        return self.write_derived(Derived(_parts_of(state)), state) if self.has_constructors else self.write(state)
+        return self.write_derived(Derived(parts_of(state)), state) if self.has_constructors else self.write(state)
 
     def write_derived(
         self, attributes: Derived, state: Any, unknown: UnknownFields | None = None, original: Any = None
@@ -211,38 +208,11 @@ class StateCodec:
         finally:
             derived.reset(token)
 
-    def report_references(self, actor: object, state: Any) -> None:
-        """Log the attributes of an actor that refer to a part of a turn's state. Each name is checked once."""
-        if vars(actor).keys() <= self._reported:
-            return
-        for name, value in vars(actor).items():
-            is_mutable = isinstance(value, (list, dict, set)) or dataclasses.is_dataclass(value)
-            if self._is_new(name) and is_mutable and any(part is value for part in _parts_of(state)):
-                text = "%s keeps a part of its state in self.%s; changes through it in later turns are not saved"
-                _log.warning(text, self._actor_name, name)
-
     def _is_new(self, name: str) -> bool:
         is_new = name not in self._reported and len(self._reported) < _MAX_REPORTED
         if is_new:
             self._reported.add(name)
         return is_new
-
-
-def _parts_of(state: Any) -> Iterator[Any]:
-    """Yield the containers and dataclasses within a state, each once."""
-    left, seen = [state], set()
-    while left:
-        value = left.pop()
-        if id(value) in seen:
-            continue
-        if isinstance(value, (list, tuple, set, frozenset, dict)):
-            left += value.values() if isinstance(value, dict) else value
-        elif dataclasses.is_dataclass(value):
-            left += [getattr(value, field.name, None) for field in dataclasses.fields(value)]
-        else:
-            continue
-        seen.add(id(value))
-        yield value
 
 
 class WorkingState:

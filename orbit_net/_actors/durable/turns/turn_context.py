@@ -9,6 +9,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._actors.durable.encoding.conversion import Mismatch, visiting
+from orbit_net._actors.durable.encoding.parts import attribute_within
 from orbit_net._actors.durable.encoding.state import WorkingState, stored_json
 from orbit_net._actors.durable.encoding.tags import tags_of, with_tags
 from orbit_net._actors.durable.encoding.unknown_fields import UnknownFields
@@ -204,8 +205,19 @@ class TurnContext(WaitChain):
         if state is None:
             return document
         changed = state.changed(may_save=may_save)
-        self.owner.definition.state.report_references(actor, state.value)
+        if (name := self.kept_attribute(actor)) is not None:
+            raise Mismatch(
+                "it refers to a part of the state, and changes through it in later turns would be lost; "
+                "go through self.state each time, or keep a copy",
+                f"attribute self.{name}",
+            )
         return document if changed is None else Document(changed, document.reminders, document.receipts)
+
+    def kept_attribute(self, actor: object) -> str | None:
+        """Return the name of an attribute of the actor that refers to a mutable part of this turn's state, or None."""
+        if self._state is None or len(vars(actor)) == 1:  # only its owner
+            return None
+        return attribute_within(actor, self._state.value)
 
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
         """Return the JSON of the arguments of a timer or reminder, and their tags.
