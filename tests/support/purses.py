@@ -16,26 +16,28 @@ from support.scripted_actors import run, scripted
 
 
 def purse(version=1, steps=None, methods=(), /, **fields):
-    """Return a class with optional fields. ``steps`` has a function for each version, which changes data in place."""
+    """Return a class with optional fields.
 
-    def upgrade_state(cls, data, version):
-        if version in steps:
-            steps[version](data)
-        return data
+    ``steps`` has functions that change data in place, or None for a retired version. Other versions need no conversion.
+    """
+
+    def step_from(earlier):
+        change = (steps or {}).get(earlier, lambda data: None)
+
+        def step(data):
+            change(data)
+            return data
+
+        return change and step
 
     state = make_dataclass("Purse", [(name, kind | None, None) for name, kind in fields.items()])
-    hook = {"upgrade_state": classmethod(upgrade_state)} if steps else {}
-    return scripted(state, schema_version=version, **hook, **dict(methods))
+    declared = {earlier: step_from(earlier) for earlier in range(1, version)}
+    return scripted(state, schema_version=version, upgrade_steps=declared, **dict(methods))
 
 
 def to_euros(data):
     """Convert cents."""
     data["balance"] = str(Decimal(data["balance"]) / 100)
-
-
-def refuse(data):
-    """Stand in for a retired step."""
-    raise ValueError("too old")
 
 
 CENTS, EUROS = purse(balance=int), purse(2, {1: to_euros}, balance=Decimal)
@@ -54,18 +56,6 @@ async def balance(cluster, kind):
 def overwrite(store, name, data):
     """Replace the data of a record."""
     store.apply([Write(name, store.records[name].version, 0, data)])
-
-
-def as_written_by(release, store, guessed=()):
-    """Turn the type's record into that of a release. 0.5.0 has ``guessed`` the steps of some versions."""
-    history = json.loads(store.records["#schema/Box"].data)
-    steps = history.pop("steps")
-    if release == "0.5.0":
-        for version in guessed:
-            steps[str(version)]["converts"] = ["state"]
-        keys = ("sample", "converts", "suspects")
-        history["steps"] = {version: {key: one[key] for key in keys} for version, one in steps.items()}
-    overwrite(store, "#schema/Box", json.dumps(history).encode())
 
 
 async def check(store, old, new, *, reads_actors=True):

@@ -1,6 +1,6 @@
 """Seeded histories of a correct application, which any release since 0.4.0 can continue.
 
-The application changes its actor class between deployments, and its hook always has every step. A history is plain
+The application changes its actor class between deployments, and that always has every step. A history is plain
 JSON, with the records of the store in it. Run as a program, this module continues the histories on its standard input
 with the orbit_net that it finds, so it may use only what those releases have.
 """
@@ -12,6 +12,7 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import make_dataclass
 from decimal import Decimal
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from random import Random
@@ -33,8 +34,8 @@ DEPLOYMENTS = 4
 """For each release. Three suffice for an idle actor that passes two steps; the fourth adds a change between them."""
 FACTOR = 10
 """A conversion changes the unit of the amount by this factor, so a step that is skipped or repeated shows."""
-HAS_OPTIONAL_STEPS = hasattr(Actor, "strict_upgrades")
-"""Up to 0.12.0, a class could get a new version without a step that names a field."""
+HAS_ONE_HOOK = hasattr(Actor, "upgrade_state")
+"""Up to 0.12.0, a class had one hook for all its steps."""
 
 
 def new_history(seed):
@@ -60,11 +61,11 @@ def widen_amount(design, random, fresh):
 
 def widen_amount_in_a_new_version(design, random, fresh):
     widen_amount(design, random, fresh)
-    design["steps"].append(["none"] if HAS_OPTIONAL_STEPS else ["replace null"])
+    design["steps"].append(["none"])
 
 
 def forbid_null(design, random, fresh):
-    design["steps"].append([random.choice(["drop nulls", "replace null"]) if HAS_OPTIONAL_STEPS else "replace null"])
+    design["steps"].append([random.choice(["drop nulls", "replace null"])])
     design["nullable"] = False
 
 
@@ -93,7 +94,7 @@ CHANGES = (
 
 
 def upgraded(data, step):
-    """Return the state after one step of the hook."""
+    """Return the state after one upgrade step."""
     match step:
         case ["convert", old, new, kind]:
             value = int(Decimal(data.pop(old))) * FACTOR
@@ -128,7 +129,9 @@ def actor_class(design):
         return upgraded(data, steps[version - 1]) if version <= len(steps) else data
 
     members = {"schema_version": len(steps) + 1}
-    if steps:
+    if not HAS_ONE_HOOK:
+        members["upgrade_steps"] = {version: partial(upgraded, step=one) for version, one in enumerate(steps, 1)}
+    elif steps:
         members["upgrade_state"] = classmethod(upgrade_state)
     return type("Box", (Base,), members)
 

@@ -166,10 +166,7 @@ class Purse:
 
 class Wallet(Actor[Purse]):
     schema_version = 3
-
-    @classmethod
-    def upgrade_state(cls, data, version):
-        raise AssertionError(f"the stored schema version is 3, not {version}")
+    upgrade_steps = {2: None}  # noqa: RUF012 - a ClassVar of Actor
 
     async def add(self, amount: int) -> int:
         self.state.balance += amount

@@ -35,7 +35,6 @@ SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {
-    "_actors/durable/definition.py": "counts the arguments of upgrade_state, to report a missing @classmethod",
     "_actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
     "_actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "recognises the frame of dataclasses.replace",
@@ -48,7 +47,6 @@ CODE_OBJECTS = {
 """Reads of a function's bytecode object: its names, constants, flags or file."""
 
 EXCEPTION_TEXTS = {
-    "_actors/durable/schema/upgrade_steps.py": "compares the errors of two calls of upgrade_state",
     "_actors/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
     "_actors/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
     "_actors/node/configuration/sources.py": "takes the line number from tomllib's error",
@@ -79,7 +77,7 @@ OBSERVED = {
 """Decisions that depend on when another library calls our code. The probe is ``test_cancelled_work.py``."""
 
 PLACEHOLDERS = {
-    "_actors/durable/schema/step_probe.py": "calls upgrade_state with placeholders for stored values",
+    "_actors/durable/schema/upgrade_steps.py": "lets the command state check try upgrade steps on made-up states",
 }
 """Calls of the program's own code with made-up arguments."""
 

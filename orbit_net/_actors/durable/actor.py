@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from datetime import UTC, datetime, timedelta
 from functools import wraps
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from orbit_net._actors.durable.definition import TRANSACTIONAL
@@ -15,7 +16,7 @@ from orbit_net._transports.streams.chain import calling
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Mapping
     from uuid import UUID
 
     from typing_extensions import TypeVar as DefaultedTypeVar
@@ -70,20 +71,18 @@ class Actor(Generic[State]):
     """
 
     schema_version: ClassVar[int] = 1
-    """Stored with the state. Raise it when old state needs converting, and give :meth:`upgrade_state` a step."""
+    """Stored with the state. Raise it when old state needs converting, and add one of :attr:`upgrade_steps`."""
+
+    upgrade_steps: ClassVar[Mapping[int, Callable[[Any], Any] | None]] = MappingProxyType({})
+    """For each earlier schema version, a function that takes the state's JSON and returns that of the next version.
+
+    None retires a version and all before it: an actor that is still stored in one of them fails, and stays intact.
+    """
 
     _orbit_owner: DurableRunner | None = None
 
     def __init__(self, reference: AddressableReference | None = None) -> None:
         """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""
-
-    @classmethod
-    def upgrade_state(cls, data: Any, version: int) -> Any:
-        """Return the JSON value ``data``, stored under the schema ``version``, in the form of ``version + 1``.
-
-        It should have no other effect: a node also calls it with placeholders, to learn which steps it has.
-        """
-        return data
 
     @property
     def state(self) -> State:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from inspect import Parameter
@@ -21,7 +22,7 @@ from orbit_net._base.strict_json import write_json
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit_net._actors.durable.encoding.conversion import Visitor
     from orbit_net._actors.durable.encoding.leaves import Leaves
@@ -142,18 +143,16 @@ class MethodDefinition:
 
 
 class GapCheck(NamedTuple):
-    """Stops the records that an upgrade step of ``version`` has left unconverted. The schema check supplies it.
+    """Stops the records in which the upgrade steps have left a replaced field behind. The schema check supplies it.
 
     Attributes:
-        version: The version whose upgrade step is missing or incomplete.
-        is_unconverted: Judges a record by its values before that step and afterwards.
-        waits_for_last_step: Whether a later step may still convert the values, so that the judgement comes at the end.
+        version: The version that has the field.
+        is_unconverted: Judges a record by its values in that version, and those after the last step.
         message: The error for such a record.
     """
 
     version: int
     is_unconverted: Callable[[Leaves, Leaves], bool]
-    waits_for_last_step: bool
     message: str
 
 
@@ -165,14 +164,13 @@ class ActorDefinition:
         kind = state_type_of(actor_class)
         self.stateful = kind is not None
         self.version: int = actor_class.schema_version
-        self.has_hook = sum("upgrade_state" in vars(base) for base in actor_class.__mro__) > 1
-        """Whether the class overrides ``upgrade_state``."""
         self.gaps: Sequence[GapCheck] = ()
-        """A check for each conversion that the hook lacks. They depend on the store, so set them on a copy."""
+        """A check for each field that a step must convert. They depend on the store, so set them on a copy."""
         self._methods: dict[str, MethodDefinition] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:
             raise ConfigurationError(f"{name}.schema_version is {self.version!r}; it must be a positive integer")
+        self._steps = _steps_of(actor_class, self.version)
         if self.stateful and not (is_message(kind) or (isinstance(kind, type) and dataclasses.is_dataclass(kind))):
             raise ConfigurationError(f"the state of {name} is {kind!r}; it must be a dataclass or a protobuf message")
         try:
@@ -203,40 +201,64 @@ class ActorDefinition:
         return found
 
     def upgraded(self, data: Any, version: int) -> StoredState:
-        """Return stored state as text of the current schema. Raises :class:`Mismatch`, or the upgrade hook's error."""
+        """Return stored state as text of the current schema. Raises :class:`Mismatch`, or an upgrade step's error."""
         return self.state.completed(self.upgraded_json(data, version))
 
     def upgraded_json(self, data: Any, version: int) -> Any:
-        """Return the JSON of a state after each ``upgrade_state`` step from ``version``. Raises as :meth:`upgraded`."""
+        """Return the JSON of a state after each upgrade step from ``version``. Raises as :meth:`upgraded`."""
         if version > self.version:
             raise Mismatch(f"it has schema version {version}, and this node's class has only {self.version}")
         return marking_rebuilt(partial(self._upgrade, version), data) if version < self.version else data
 
     def _upgrade(self, first: int, data: Any) -> Any:
-        deferred = []
+        checks = []
         for version in range(first, self.version):
-            checks = [(gap, leaves_of(data)) for gap in self.gaps if gap.version == version]
+            checks += [(gap, leaves_of(data)) for gap in self.gaps if gap.version == version]
             data = self.upgrade_step(data, version)
-            for gap, before in checks:
-                if gap.waits_for_last_step:
-                    deferred.append((gap, before))
-                elif gap.is_unconverted(before, leaves_of(data)):
-                    raise Mismatch(gap.message)
-        for gap, before in deferred:
+        for gap, before in checks:
             if gap.is_unconverted(before, leaves_of(data)):
                 raise Mismatch(gap.message)
         return data
 
     def upgrade_step(self, data: Any, version: int) -> Any:
-        """Call ``upgrade_state`` once."""
-        hook = self.actor_class.upgrade_state
-        if inspect.isfunction(hook) and hook.__code__.co_argcount == 3 and not hook.__defaults__:
-            raise Mismatch("upgrade_state must be a @classmethod")
-        if inspect.iscoroutinefunction(hook):
-            raise Mismatch("upgrade_state must not be async")
-        if (upgraded := hook(data, version)) is None and data is not None:
-            raise Mismatch(f"upgrade_state returned None for version {version}; it must return the data")
+        """Convert the JSON of a state from ``version`` to the next one."""
+        step = self._steps.get(version)
+        if step is None:
+            raise Mismatch(f"upgrade_steps has retired version {version}; restore its function")
+        upgraded = step(data)
+        if upgraded is None and data is not None:
+            raise Mismatch(f"upgrade_steps[{version}] returned None; it must return the data")
         return upgraded
+
+
+def _steps_of(actor_class: Any, current: int) -> Mapping[int, Callable[[Any], Any] | None]:
+    """Return the upgrade steps of a class. Raises :class:`ConfigurationError` unless each earlier version has one."""
+    name, steps = actor_class.__name__, actor_class.upgrade_steps
+    if hasattr(actor_class, "upgrade_state"):
+        raise ConfigurationError(
+            f"{name} defines upgrade_state, which is no longer called: move the code under each 'if version == N' to "
+            "a function that takes and returns the data, declare upgrade_steps = {N: function, ...}, and delete "
+            "upgrade_state. See the upgrade steps of 0.13.0 in the changelog"
+        )
+    if not isinstance(steps, Mapping):
+        raise ConfigurationError(f"{name}.upgrade_steps must map versions to functions, as in {{1: function}}")
+    for version, step in steps.items():
+        if type(version) is not int or not 1 <= version < current:
+            raise ConfigurationError(
+                f"{name}.upgrade_steps[{version!r}] would never run: its key is the version to convert from, "
+                f"and must be below schema_version, which is {current}"
+            )
+        if step is not None and (not callable(step) or inspect.iscoroutinefunction(step)):
+            raise ConfigurationError(f"{name}.upgrade_steps[{version}] must be a plain function of the data, or None")
+    for version in reversed(range(1, current)):
+        if version not in steps:
+            raise ConfigurationError(
+                f"{name}.upgrade_steps has no step from version {version} to {version + 1}: add a function that "
+                "returns the data, converted if necessary, or None if no actor is stored in that version any more"
+            )
+        if steps[version] is None:
+            break
+    return dict(steps)
 
 
 def state_type_of(actor_class: type) -> Any:

@@ -153,7 +153,7 @@ class StateService(StateServiceBase):
         return CheckSchemaResponse(errors=found.errors(name), warnings=found.warnings(name))
 
     async def _deployed(self, store: StateStore, name: str) -> str:
-        """Return the facts for a check in the command, since only that can run the new ``upgrade_state``."""
+        """Return the facts for a check in the command, since only that can run the new upgrade steps."""
         from orbit_net._actors.durable import definition  # noqa: PLC0415 - see the class
         from orbit_net._actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
         from orbit_net._actors.durable.schema import schemas  # noqa: PLC0415 - see the class
@@ -192,9 +192,6 @@ class StateService(StateServiceBase):
             await self._require_one_schema(name, schemas.digests[name])
             await schemas.admit(store, name)
             definition = schemas.definitions[name]
-            if history.needs_hook(schemas.schemas[name]):
-                text = f"cannot migrate {name}: it has no upgrade_state, so unconverted values would get its version"
-                raise GRPCError(Status.FAILED_PRECONDITION, text)
             page = await migration.migrate_page(store, name, definition, after, self._migrate)
             marks = "f" * ("f" in marks or bool(page.failures)) + "u" * ("u" in marks or page.has_unknown)
             response = MigrateStateResponse(checked=page.checked, migrated=page.migrated, failures=page.failures)

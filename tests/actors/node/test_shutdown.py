@@ -249,10 +249,7 @@ class Versioned(Stored):
 @stored_as("Versioned")
 class Upgraded(Stored):
     schema_version = 2
-
-    @classmethod
-    def upgrade_state(cls, data, version):
-        return data
+    upgrade_steps = {1: dict}  # noqa: RUF012 - a ClassVar of Actor
 
 
 async def test_returning_node_gets_no_actors_of_a_class_whose_schema_differs(tmp_path, monkeypatch):

@@ -34,12 +34,12 @@ def purse(*names, **members):
     return scripted(make_dataclass("Purse", [(name, int, 0) for name in names]), **members)
 
 
-def upgrade_state(cls, data, version):
+def from_credit(data):
     return {"balance": 100 // data["credit"]}
 
 
 OLD, WIDER, RENAMED = purse("credit"), purse("credit", "limit"), purse("balance")
-UPGRADED = purse("balance", schema_version=2, upgrade_state=classmethod(upgrade_state))
+UPGRADED = purse("balance", schema_version=2, upgrade_steps={1: from_credit})
 
 
 @pytest.fixture
@@ -180,28 +180,22 @@ async def test_migration_resumes_after_a_failure_and_then_retires_the_old_schema
         assert await run(node.actors.actor(UPGRADED, 0), lambda self: self.state.balance) == 100
         totals = {"type": "Box", "checked": 5, "migrated": 4, "failed": 1, "earlier_schemas": 1}
         assert json.loads(await cli(migrate, status=1)) == totals
-        assert "Box/#1 was not changed: upgrade_state raised ZeroDivisionError" in cli.errors
+        assert "Box/#1 was not changed: an upgrade step raised ZeroDivisionError" in cli.errors
         assert "Box: 2 checked, 1 migrated, 1 failed so far" in cli.errors
         assert "Box may be stored in 1 other schema" in await cli(status)
         await cli(f"state put --plaintext {node.address} Box/1 --key-type int", '{"state": {"balance": 50}}')
         assert json.loads(await cli(migrate)) == totals | {"migrated": 0, "failed": 0, "earlier_schemas": 0}
         assert "other schema" not in await cli(status)
-    async with started(config, without_hook := purse("balance", schema_version=2)) as node:
-        balances = [
-            await run(node.actors.actor(without_hook, key), lambda self: self.state.balance) for key in range(5)
-        ]
+    async with started(config, retired := purse("balance", schema_version=2, upgrade_steps={1: None})) as node:
+        balances = [await run(node.actors.actor(retired, key), lambda self: self.state.balance) for key in range(5)]
     assert balances == [100, 50, 25, 20, 10]
 
 
-async def test_migration_needs_a_hook_and_keeps_the_schema_of_a_field_that_it_leaves(cli, tmp_path):
+async def test_migration_keeps_the_schema_of_a_field_that_a_step_leaves(cli, tmp_path):
     [config] = configure(tmp_path)
     await fill(config, 5)
-    async with started(config, purse("balance", schema_version=2)) as node:
-        await cli(
-            "state migrate --plaintext", node.address, "Box", status=RPC_STATUS + Status.FAILED_PRECONDITION.value
-        )
-    copying = classmethod(lambda cls, data, version: data | {"balance": data["credit"]})
-    async with started(config, kind := purse("balance", schema_version=2, upgrade_state=copying)) as node:
+    copying = {1: lambda data: data | {"balance": data["credit"]}}
+    async with started(config, kind := purse("balance", schema_version=2, upgrade_steps=copying)) as node:
         assert "still store removed fields" in await cli("state migrate --plaintext", node.address, "Box")
         assert await run(node.actors.actor(kind, 0), lambda self: self.state.balance) == 5
 
@@ -286,9 +280,8 @@ async def test_check_takes_a_node_factory_and_a_lifespan(cli, tmp_path):
     assert "state.credit" in await check(cli, lifespan, "--file", file, status=1)
 
 
-@pytest.mark.parametrize("steps", [None, {1: purses.refuse}])
-async def test_schema_file_requires_a_step_until_its_removal_is_accepted(cli, tmp_path, steps):
-    where, last = ["--file", tmp_path / "schemas.json"], purses.purse(2, steps, balance=Decimal)
+async def test_schema_file_requires_a_step_until_its_removal_is_accepted(cli, tmp_path):
+    where, last = ["--file", tmp_path / "schemas.json"], purses.purse(2, {1: None}, balance=Decimal)
     for kind in (purses.CENTS, purses.EUROS):
         await check(cli, kind, "--write", *where)
         await check(cli, kind, "--strict", *where)
@@ -305,15 +298,15 @@ async def test_schema_file_without_interfaces_stays_as_it_is_until_a_class_chang
 
 
 @pytest.mark.parametrize("directory", ["static", "raft"])
-async def test_backup_from_before_a_deleted_hook_is_not_read_without_it(cli, tmp_path, directory):
+async def test_backup_from_before_a_retired_step_is_not_read_without_it(cli, tmp_path, directory):
     [config] = configure(tmp_path, directory=directory)
     async with started(config, purses.CENTS) as node:
         await purses.put(node.actors, purses.CENTS, balance=1250)
         await cli("backup --plaintext", node.address, tmp_path / "backup")
     (tmp_path / "a").rename(tmp_path / "lost")
     await cli("snapshot restore", tmp_path / "backup", "--config", config)
-    async with started(config, bare := purses.purse(2, balance=Decimal)) as node:
-        with pytest.raises(InvocationFailed, match="lacks a conversion"):
+    async with started(config, bare := purses.purse(2, {1: None}, balance=Decimal)) as node:
+        with pytest.raises(InvocationFailed, match="retired version 1"):
             await purses.balance(node.actors, bare)
         await cli("state migrate --plaintext", node.address, "Box", status=1)
     async with started(config, purses.EUROS) as node:

@@ -9,7 +9,7 @@ import pytest
 from orbit_net.actors import Actor
 from orbit_net.cli import main
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError, InvocationFailed
+from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 from orbit_net.proto.grpc.health.v1.services import HealthStub
@@ -35,11 +35,11 @@ async def deploy_and_add(folder, kind, key, amount):
         return await node.actors.actor(kind, key).add(amount)
 
 
-async def test_cents_are_not_read_as_euros_after_their_hook_is_deleted(tmp_path):
-    hook = classmethod(lambda cls, data, version: {"balance": str(Decimal(data["balance"]) / 100)})
+async def test_cents_are_not_read_as_euros_after_their_step_is_deleted(tmp_path):
+    steps = {1: lambda data: {"balance": str(Decimal(data["balance"]) / 100)}}
     await deploy_and_add(tmp_path, wallet("balance", int), "ann", 1250)
-    await deploy_and_add(tmp_path, wallet("balance", Decimal, schema_version=2, upgrade_state=hook), "bob", 1)
-    with pytest.raises(InvocationFailed, match="lacks a conversion"):
+    await deploy_and_add(tmp_path, wallet("balance", Decimal, schema_version=2, upgrade_steps=steps), "bob", 1)
+    with pytest.raises(ConfigurationError, match="no step from version 1"):
         await deploy_and_add(tmp_path, wallet("balance", Decimal, schema_version=2), "ann", 0)
 
 

@@ -22,7 +22,7 @@ Both the sender and the receiver check the values. They are converted by these r
   message with the same values.
 - When a dataclass object is received, the receiver rebuilds it, so its constructor and ``__post_init__`` run again.
 - A field declared as ``balance: Annotated[int, stored_as("credit")]`` is called ``credit`` in JSON: in state,
-  arguments, results, ``upgrade_state`` and the ``state`` commands. ``stored_as`` works in a dataclass, ``TypedDict`` or
+  arguments, results, upgrade steps and the ``state`` commands. ``stored_as`` works in a dataclass, ``TypedDict`` or
   ``NamedTuple``, but not for a protobuf field or a parameter.
 - These rules apply only to subclasses of ``Actor``. For other actor classes, annotations are ignored, and the values
   must be JSON values.

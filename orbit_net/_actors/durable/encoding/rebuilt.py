@@ -1,7 +1,7 @@
-"""Marks the objects and arrays that ``upgrade_state`` may have built from tagged ones. No I/O.
+"""Marks the objects and arrays that an upgrade step may have built from tagged ones. No I/O.
 
-An object in a union field, such as ``Card | Cash``, is stored with a *tag* that names its class. The hook
-``upgrade_state``, which converts old states, may rebuild that object, as in
+An object in a union field, such as ``Card | Cash``, is stored with a *tag* that names its class. An upgrade
+step may rebuild that object, as in
 ``{name: value for name, value in card.items()}``. The new object has no tag, so a ``Card`` could be read as a ``Cash``.
 
 The tag cannot be restored, because nothing shows which stored object the new one came from. Instead, this module marks
@@ -74,7 +74,7 @@ def _marked(value: Any, path: Path, lost: dict[Path, Origin], every: Collection[
         value = _Object(value) if isinstance(value, dict) else _Array(value)
         value.origins = [lost[path]] if path in lost else every
     else:
-        value = copy(value)  # the hook may have returned a constant
+        value = copy(value)  # a step may have returned a constant
     for segment, one in _parts(value):
         value[segment] = _marked(one, (*path, segment), lost, every)
     return value

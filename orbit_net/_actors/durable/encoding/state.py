@@ -173,7 +173,7 @@ class StateCodec:
         stored = self._rewritten(data)
         try:
             is_complete = stored.text == write_unicode_json(data)
-        except (TypeError, ValueError):  # from upgrade_state
+        except (TypeError, ValueError):  # from an upgrade step
             is_complete = False
         if is_complete:
             return stored

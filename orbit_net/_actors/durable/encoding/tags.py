@@ -49,7 +49,7 @@ class TaggedDict(dict[str, Any]):
     fields: tuple[str, ...]
 
     def __missing__(self, key: str) -> str:
-        """Show the class name to ``upgrade_state``, without adding a field that existing hooks do not expect."""
+        """Show the class name to an upgrade step, without adding a field that existing steps do not expect."""
         if key != INLINE or member_of(self):
             raise KeyError(key)
         return self.tag

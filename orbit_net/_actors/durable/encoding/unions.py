@@ -190,7 +190,7 @@ class UnionConverter:
         if type(value) in UNTAGGED and (label := member_of(value)):
             value, tag = UNTAGGED[type(value)](value), None
             if label in self._tags:
-                with suppress(Mismatch):  # upgrade_state has changed its items
+                with suppress(Mismatch):  # an upgrade step has changed its items
                     return self._members[self._tags.index(label)].decode(value)
         # A member that lacks some of the fields is the last resort.
         fits = self._fits(value) if visitor.get() is None else visiting(None, self._fits, value)
@@ -205,7 +205,7 @@ class UnionConverter:
                     self._check_origins(value, member)
                 if self._by_name.get(tag or "", member) is not member and not self._has_warned:
                     self._has_warned = True
-                    text = "upgrade_state has given a stored %s the fields of %s, so it is read as that class"
+                    text = "an upgrade step has given a stored %s the fields of %s, so it is read as that class"
                     _log.warning(text, tag, type(decoded).__name__)
                 if len(fits) > 1 and not self._has_warned and fits[1][0].layout is not None:
                     self._has_warned = True
@@ -220,12 +220,12 @@ class UnionConverter:
         return member.decode(value)
 
     def _check_origins(self, value: Rebuilt, chosen: Converter) -> None:
-        """Raise :class:`Ambiguous` if a value that ``upgrade_state`` has built may be of another member."""
+        """Raise :class:`Ambiguous` if a value that an upgrade step has built may be of another member."""
         for tag, fields in sorted(value.origins):
             former = self._by_name.get(tag, chosen)
             if former is not chosen and _can_read(former, value) and not _was_converted(former, fields, value):
                 raise Ambiguous(
-                    f"upgrade_state has built it without a class name, and it may have been a {tag}; "
+                    f"an upgrade step has built it without a class name, and it may have been a {tag}; "
                     f'change the stored value in place, or copy its field "{INLINE}"'
                 )
 
@@ -253,7 +253,7 @@ class UnionConverter:
         best = exact or (fixed if self._stored else fixed[:1])
         if len(best) > 1:
             names = " and ".join(layout.kind.__name__ for _, layout in best)
-            advice = f'name its class in the field "{INLINE}"' + (" with upgrade_state" if self._stored else "")
+            advice = f'name its class in the field "{INLINE}"' + (" in an upgrade step" if self._stored else "")
             raise Ambiguous(f"it fits both {names}; {advice}")
         return best[0][0] if best else fits[0]
 
@@ -271,7 +271,7 @@ def _can_read(member: Converter, value: Any, active: Visitor | None = IGNORE_UNK
 
 
 def _was_converted(member: Converter, before: Collection[str], value: Any) -> bool:
-    """Return whether ``upgrade_state`` has added a field that a member lacks, or removed one that it requires."""
+    """Return whether an upgrade step has added a field that a member lacks, or removed one that it requires."""
     if member.layout is None or not isinstance(value, dict):
         return False
     if member.layout.fields is None:  # a message

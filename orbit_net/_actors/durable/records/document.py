@@ -135,7 +135,7 @@ def parse_record(data: bytes) -> dict[str, Any]:
 
 
 def read_document(stored: Mapping[str, Any], definition: ActorDefinition) -> Document:
-    """Convert a parsed record, and upgrade its state. Raises :class:`Mismatch`, or the error of the upgrade hook."""
+    """Convert a parsed record, and upgrade its state. Raises :class:`Mismatch`, or the error of an upgrade step."""
     with expecting_document():
         state, version = with_tags(stored["state"], stored.get("tags")), int(stored["schema"])
         reminders, receipts = read_reminders(stored), read_receipts(stored)

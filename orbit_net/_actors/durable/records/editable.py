@@ -60,7 +60,7 @@ def validated(definition: ActorDefinition, edited: Any, version: int, stored: An
 
     A field that the class lacks cannot be checked, so it is accepted only if the ``stored`` state has it with that
     value. A field of the state itself may be left out only if its default changes nothing, since a put is easily
-    taken for a patch. Raises :class:`Mismatch`, or the error of the upgrade hook.
+    taken for a patch. Raises :class:`Mismatch`, or the error of an upgrade step.
     """
     if version > definition.version:
         raise Mismatch(
@@ -69,7 +69,7 @@ def validated(definition: ActorDefinition, edited: Any, version: int, stored: An
         )
     data = definition.upgraded_json(from_editable(edited), version)
     if version < definition.version:
-        definition.state.completed(data)  # only this sees which values the hook has rebuilt
+        definition.state.completed(data)  # only this sees which values a step has rebuilt
     codec, unknown, tree = definition.state, UnknownFields(), tags_of(data)
     given = StoredState(within("state", stored_json, data), "" if tree is None else write_json(tree))
     state = codec.read(given, unknown)

@@ -16,13 +16,7 @@ from orbit_net._actors.durable.schema.history import History, errors_in, text_of
 from orbit_net._actors.durable.schema.interfaces import broken_calls
 from orbit_net._actors.durable.schema.rules import Finding, Verdict, compare
 from orbit_net._actors.durable.schema.schemas import digest, field_names, interface_of, schema_of
-from orbit_net._actors.durable.schema.upgrade_steps import (
-    expected_gaps,
-    hook_failures,
-    hook_leftovers,
-    hook_warnings,
-    review_steps,
-)
+from orbit_net._actors.durable.schema.upgrade_steps import expected_gaps, review_steps, step_failures, step_leftovers
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -118,7 +112,7 @@ class Check:
     def _state(self, name: str, definition: ActorDefinition, schema: ActorSchema, old: Deployed) -> None:
         """Check a type with state. The order of the rules is that of their messages."""
         review = _review(schema, old)
-        history, gaps, unseen = review_steps(review.history, definition, schema)
+        history, gaps = review_steps(review.history, schema)
         findings = [one for one in review.findings if _may_be_stored(one, old)]
         previous = old.history.previous
         # These have applied before this deployment, or stem from a release that was rolled back.
@@ -138,8 +132,7 @@ class Check:
 
         # Further advice would only distract from an error.
         if not old.is_empty and not self.errors[name]:
-            self._review_conversions(change, unseen)
-        self._warn(name, hook_warnings(definition))
+            self._review_conversions(change)
         if previous is not None and not self.errors[name]:
             self._warn(name, _rollback(previous, schema, old.reminders or ()))
 
@@ -147,7 +140,7 @@ class Check:
         """Return the changes of this deployment by which some stored values could not be read."""
         name, definition, schema, old, history = change
         failures = [one for one in findings if one.verdict is Verdict.FAILURE]
-        failures += [one for one in hook_failures(history, definition, schema) if not history.has_accepted(one)]
+        failures += [one for one in step_failures(history, definition, schema) if not history.has_accepted(one)]
         failures = [one for one in failures if one not in earlier]
         if old.reminders is not None:
             return failures
@@ -171,7 +164,7 @@ class Check:
         of_state = [one for one in failures if not one.method]
         # Until it is replaced, the running release may still save values that the new class cannot read.
         running = replace(history, entries=tuple(one for one in history.entries if one.schema == old.history.previous))
-        possible = running.findings(schema) + hook_failures(running, definition, schema)
+        possible = running.findings(schema) + step_failures(running, definition, schema)
         if has_unreadable:
             self.errors[name] += [text_of(name, one) for one in of_state]
         else:
@@ -186,11 +179,10 @@ class Check:
         self.histories[name] = history.accepting_failures(failures)
         self.errors[name] += [gap_text(name, one, self._option) for one in gaps]
 
-    def _review_conversions(self, change: _Change, unseen: list[Finding]) -> None:
-        """Report the values that the hook may leave unconverted, although they can be read."""
+    def _review_conversions(self, change: _Change) -> None:
+        """Report the values that the steps may leave unconverted, although they can be read."""
         name, definition, schema, old, history = change
-        self._fail(name, history, hook_leftovers(history, definition, schema))
-        self._warn(name, unseen)
+        self._fail(name, history, step_leftovers(history, definition, schema))
         self.warnings[name] += _reused_versions(name, old, schema)
 
 
@@ -231,8 +223,8 @@ def _unreadable(definition: ActorDefinition, states: Mapping[str, tuple[int, Any
         try:
             if state is not None:
                 definition.state.known(definition.upgraded_json(state, version))
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - the hook may raise anything
-            cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {error!r}"
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - a step may raise anything
+            cause = error if isinstance(error, Mismatch) else f"an upgrade step raised {error!r}"
             found.append(f"{actor} could not be read: {cause}")
     if len(found) > _MAX_SHOWN:
         return [*found[:_MAX_SHOWN], f"{len(found) - _MAX_SHOWN} more actors could not be read"]

@@ -5,7 +5,7 @@ written on a single line. To keep the file short, an earlier schema is left out 
 
 The file has two more sorts of entry, which a file of orbit_net 0.4.0 lacks:
 
-- Each upgrade step (the conversion from one schema version to the next) has one line.
+- Each upgrade step that must convert a replaced field has one line.
 - Each public method has one line for its parameters, and one for its result. These lines are the main part of the
   type's *interface*.
 """
@@ -68,7 +68,7 @@ def _history(stored: Mapping[str, Any]) -> History:
 def with_current(history: History, schema: ActorSchema) -> History:
     """Return the history of a file with a new current schema."""
     entries = (*(one for one in history.entries if one.schema != schema), Entry(schema))
-    return History(entries, digest(schema), steps=history.starting(schema).steps).without_redundant()
+    return History(entries, digest(schema), steps=history.steps).without_redundant()
 
 
 def write_schemas(schemas: Schemas) -> str:

@@ -25,11 +25,8 @@ A starting node compares its own schema with each recorded one (:mod:`.rules`). 
 - Any other change is safe, or gets a warning.
 
 Schemas cannot show a change of meaning, such as cents to euros. For such a change, a class raises its
-``schema_version``, and converts old states in its ``upgrade_state`` hook.
-
-Later versions of the class must keep each conversion in the hook, because old states may still be stored. To notice a
-lost conversion, :mod:`.upgrade_steps` finds out which fields the hook converts. It does so by calling the hook with
-placeholders instead of values (:mod:`.step_probe`).
+``schema_version``, and declares a function for each earlier version in ``upgrade_steps``. :mod:`.upgrade_steps` checks
+that those leave no replaced field behind.
 
 An example
 ----------
@@ -67,10 +64,10 @@ These cases need care:
 
 - If an actor's state cannot be read, each call of that actor fails with an ``InvocationFailed`` that names the field.
   The record stays as it is. The actor works again with code that can read the record, or after a repair.
-- If you raise ``schema_version`` and have an ``upgrade_state``, you may reuse a removed field's name: the node trusts
-  that hook to drop the old values.
+- If you raise ``schema_version``, you may reuse a removed field's name: the node trusts the upgrade step to drop the
+  old values.
 - If an actor type has no stored actors, no change of its class keeps a node from starting.
-- Raising ``schema_version`` does not help with a change to reminders, because ``upgrade_state`` converts only the
+- Raising ``schema_version`` does not help with a change to reminders, because an upgrade step converts only the
   state, and not the stored reminders.
 - A field that gets both another name and an unrelated type, such as ``cents: int`` to ``price: str``, counts as
   removed. The node only warns.
@@ -110,7 +107,7 @@ from orbit_net._actors.durable.schema.history import (
     text_of,
 )
 from orbit_net._actors.durable.schema.schemas import digest, schema_of
-from orbit_net._actors.durable.schema.upgrade_steps import Gap, expected_gaps, hook_warnings, review_steps
+from orbit_net._actors.durable.schema.upgrade_steps import Gap, review_steps
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import list_actors
 from orbit_net._actors.state.store import MAX_ID, SCHEMAS, Conflict, Record, Write
@@ -363,21 +360,15 @@ class SchemaGuard:
                 raise attempt.error
 
     async def _record(self, store: StateStore, name: str) -> None:
-        schema, definition = self.schemas[name], self.definitions[name]
+        schema = self.schemas[name]
         for _ in range(_ATTEMPTS):
             found = await review(store, name, schema)
             if errors := found.errors(name):
                 raise _incompatible(errors)
-            history, gaps, unseen = review_steps(found.history, definition, schema)
-            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(definition)]
-            certain = [one for one in gaps if not one.changes]  # the others need a sample
-            of_old_actors = [gap_text(name, one) for one in expected_gaps(history, definition, certain)]
-            of_old_actors += [text_of(name, one) for one in unseen]
-            if of_old_actors and await has_actors(store, name):
-                warnings += of_old_actors
+            history, gaps = review_steps(found.history, schema)
             history = history.starting(schema)
             if await save(store, name, found.record, history):
-                for warning in warnings:
+                for warning in found.warnings(name):
                     _log.warning("a class differs from its stored state: %s", warning)
                 self._adopt(name, history, gaps)
                 return
@@ -404,7 +395,7 @@ class SchemaGuard:
         schema, record = self.schemas[name], await store.load(record_of(name))
         if record is None or record.version != self._versions.get(name):
             with suppress(Incompatible):
-                history, gaps, _ = review_steps(history_in(record, name), self.definitions[name], schema)
+                history, gaps = review_steps(history_in(record, name), schema)
                 self._adopt(name, history, gaps)
                 if record is not None and history.has(schema):
                     self._versions[name] = record.version

@@ -8,31 +8,19 @@ A history is stored either in a schema file (:mod:`.file`), or in the state stor
 
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
-The record may also have the field ``steps``, which lists the class's *upgrade steps*: the conversions from each version
-to the next (:class:`UpgradeStep`). orbit_net 0.4.0 does not know this field, and drops it when it writes the record.
-
-Each step has a list ``converts``, which names the fields that the step converts. If those fields are not known, the
-list is ``["state"]``, which stands for the whole state.
-
-orbit_net 0.5.0 also writes ``["state"]`` for a step that it has only guessed, and that may not exist. So a newer node
-checks every step that is recorded in this way, and discards the wrong guesses (:mod:`.guessed_steps`).
-
-A step that passes this check gets the mark ``"certain":true``, and is not checked again. Release 0.5.0 drops the mark
-when it writes the record.
-
-The mark exists only in the store. A schema file needs none, because a wrong guess fails the schema check before the
-file is written.
+The record may also have the field ``steps``, which lists for each earlier version the fields that the class's upgrade
+steps must convert (:class:`UpgradeStep`).
 """
 
 from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field, replace
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.durable.schema.rules import RULES, Finding, Verdict, check_form, compare
 from orbit_net._actors.durable.schema.schemas import digest, state_part
-from orbit_net._actors.durable.schema.step_probe import WHOLE
 from orbit_net._base.strict_json import read_json
 
 if TYPE_CHECKING:
@@ -53,40 +41,23 @@ _OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted", "removed")
 """The rules that apply only between one deployment and the next."""
 _MIGRATED: Final = "migrated"
 """Among the accepted keys of an entry that stays only for removed fields or reminders."""
+_NOT_PROBED: Final[Mapping[str, Any]] = MappingProxyType({"sample": None, "converts": []})
 
 
 class UpgradeStep(NamedTuple):
-    """The conversion from one version to the next.
+    """The requirements on the conversion from one version.
 
     Attributes:
-        sample: A state of that version, or None if its schema is unknown.
-        converts: The paths that ``upgrade_state`` has used in it; only ``state`` if they are unknown.
-        suspects: The paths whose name has changed with the version.
-        is_certain: Whether ``converts`` is known to be no guess.
+        suspects: The paths of the fields that a deployment has replaced, and that must not be left behind.
+        probed: The other stored fields. Only releases up to 0.12.0 read them, which may share the store.
     """
 
-    sample: Any = None
-    converts: tuple[str, ...] = ()
     suspects: tuple[str, ...] = ()
-    is_certain: bool = True
+    probed: Mapping[str, Any] = _NOT_PROBED
 
-    @property
-    def is_opaque(self) -> bool:
-        """Whether the step converts something, but its paths are unknown."""
-        return self.converts == (WHOLE,)
-
-    def without_paths(self) -> UpgradeStep:
-        """Return only the fact that the step exists. Without a sample, a hook that merely copies the state has one."""
-        if not self.converts:
-            return UpgradeStep()
-        return UpgradeStep(converts=(WHOLE,), is_certain=self.is_certain and self.sample is not None)
-
-    def to_json(self, *, is_marked: bool) -> dict[str, Any]:
-        """Return the stored form. ``is_marked`` is for a record, as opposed to a file."""
-        stored = {"sample": self.sample, "converts": self.converts, "suspects": self.suspects}
-        if is_marked and self.is_opaque and self.is_certain:
-            stored["certain"] = True
-        return stored
+    def to_json(self) -> dict[str, Any]:
+        """Return the stored form."""
+        return {**self.probed, "suspects": self.suspects}
 
 
 class Entry(NamedTuple):
@@ -134,7 +105,7 @@ class History:
         started: The digest of the schema with which a node has started last.
         epoch: A counter of the changes of ``started``. A migration is void if it changes.
         approved: The codes that an operator has accepted, and that no node has used yet.
-        steps: The conversion from each earlier version. It outlives a migration, since old records may come back.
+        steps: The requirements on the conversion from each earlier version.
     """
 
     entries: tuple[Entry, ...] = ()
@@ -158,6 +129,10 @@ class History:
         """Return whether a schema is recorded."""
         return any(one.schema == schema for one in self.entries)
 
+    def has_state(self, schema: ActorSchema) -> bool:
+        """Return whether a schema with the same version and form of the state is recorded."""
+        return any(state_part(one.schema) == state_part(schema) for one in self.entries)
+
     def last_schema(self, version: int) -> ActorSchema | None:
         """Return the last schema that was deployed with a version, or None if that version is not recorded."""
         schemas = [*(one.schema for one in self.entries), self.previous]
@@ -166,23 +141,6 @@ class History:
     def earlier(self, schema: ActorSchema) -> int:
         """Return the number of forms of the state other than that of ``schema``."""
         return len({digest(state_part(one)) for one in self.stored} - {digest(state_part(schema))})
-
-    def needs_hook(self, schema: ActorSchema) -> bool:
-        """Return whether a schema without ``upgrade_state`` may misread the state of an earlier version."""
-        return any(
-            one.rule == "hook" and not {_MIGRATED, _key(one)} & set(accepted)
-            for old, accepted in self.entries
-            for one in compare(old, schema)
-        )
-
-    def accepts_no_hook(self, version: int, schema: ActorSchema) -> bool:
-        """Return whether an operator has accepted that a schema reads a version without ``upgrade_state``."""
-        return any(
-            one.rule == "hook" and _key(one) in accepted
-            for old, accepted in self.entries
-            if old["version"] == version
-            for one in compare(old, schema)
-        )
 
     def findings(self, schema: ActorSchema) -> list[Finding]:
         """Return the errors and warnings of a schema against all recorded ones, except the accepted ones."""
@@ -228,9 +186,7 @@ class History:
         entries = [Entry(schema) if one.schema == schema else one for one in self.entries]
         if not self.has(schema):
             entries.append(Entry(schema))
-        # After a rollback, the next release may use these versions for other conversions.
-        undone = {version: one.without_paths() for version, one in self.steps.items() if version >= schema["version"]}
-        return History(tuple(entries), digest(schema), self.epoch + 1, self.approved, {**self.steps, **undone})
+        return History(tuple(entries), digest(schema), self.epoch + 1, self.approved, self.steps)
 
     def migrated(self, schema: ActorSchema, *, has_unknown: bool, methods: Collection[str] | None) -> History:
         """Retire the schemas that no longer matter once all state has been rewritten in ``schema``.
@@ -244,7 +200,7 @@ class History:
                 return one.verdict is not Verdict.SAFE and (methods is None or one.method in methods)
             return has_unknown and one.rule == "removed"
 
-        same = {"version": schema["version"]}  # a hook may have left a removed field in place
+        same = {"version": schema["version"]}  # a step may have left a removed field in place
         kept = (
             one if one.schema == schema or _MIGRATED in one.accepted else Entry(one.schema, (*one.accepted, _MIGRATED))
             for one in self.entries
@@ -267,7 +223,7 @@ class History:
         history = self if _fits(self) else self.without_redundant()
         lost = 0
         if len(history.encode()) > MAX_BYTES:
-            steps = {version: one.without_paths() for version, one in self.steps.items()}
+            steps = {version: UpgradeStep(one.suspects) for version, one in self.steps.items()}
             history = replace(history, steps=steps)
         while history.entries and not _fits(history):
             history = replace(history, entries=history.entries[1:])
@@ -278,12 +234,12 @@ class History:
         """Return the data of the record."""
         schemas = [one.to_json() for one in self.entries]
         fields = {"schemas": schemas, "started": self.started, "epoch": self.epoch, "approved": self.approved}
-        steps = self.step_fields(is_marked=True)
+        steps = self.step_fields()
         return json.dumps({"format": FORMAT, **fields, **steps}, separators=(",", ":")).encode()
 
-    def step_fields(self, *, is_marked: bool = False) -> dict[str, Any]:
+    def step_fields(self) -> dict[str, Any]:
         """Return the field ``steps``, unless it is empty."""
-        steps = {str(version): one.to_json(is_marked=is_marked) for version, one in self.steps.items()}
+        steps = {str(version): one.to_json() for version, one in self.steps.items()}
         return {"steps": steps} if steps else {}
 
 
@@ -303,7 +259,7 @@ class _HistoryRules:
         self._running = [index for index, one in enumerate(entries) if one.schema is previous]
         """The index of the last deployment's entry, in a list that is empty if there are no entries."""
         self._has_schema = history.has(schema)
-        self._has_state = any(state_part(one.schema) == state_part(schema) for one in entries)
+        self._has_state = history.has_state(schema)
 
     def against(self, index: int) -> list[Finding]:
         """Return the findings against one entry that are neither safe nor accepted."""
@@ -319,20 +275,11 @@ class _HistoryRules:
 
     def _applies(self, finding: Finding, index: int) -> bool:
         """Return whether a difference from one entry still matters, given the other entries."""
-        old, accepted = self._entries[index]
         # A removal and an addition are a rename only if this deployment makes both. A rollback is none.
         if finding.rule in _OF_ONE_DEPLOYMENT and (index not in self._running or self._is_rollback(finding)):
             return False
         # After a migration no state has this schema, but a reminder's arguments may.
-        if _MIGRATED in accepted and not finding.method:
-            return False
-        if finding.rule == "hook":
-            return self._had_hook_after(old["version"])  # otherwise none was deleted; see guessed_steps
-        return True
-
-    def _had_hook_after(self, version: int) -> bool:
-        # The key "hook" marks a schema without one.
-        return any(one.schema["version"] > version and "hook" not in one.schema for one in self._entries)
+        return _MIGRATED not in self._entries[index].accepted or bool(finding.method)
 
     def _gradual_renames(self, index: int) -> list[Finding]:
         """Return a warning for each field that this deployment removes, after an earlier one added its successor.
@@ -367,14 +314,12 @@ class _HistoryRules:
         return {(one.method, one.field): one for one in self._changes[index] if one.rule == "added"}
 
 
-def read_steps(stored: Mapping[str, Any], *, is_marked: bool = False) -> dict[int, UpgradeStep]:
-    """Return the steps of a parsed history. ``is_marked`` is for a record, as opposed to a file."""
+def read_steps(stored: Mapping[str, Any]) -> dict[int, UpgradeStep]:
+    """Return the steps of a parsed history."""
     steps = {}
     for version, one in stored.get("steps", {}).items():
-        step = UpgradeStep(one["sample"], tuple(map(str, one["converts"])), tuple(map(str, one["suspects"])))
-        if is_marked and step.is_opaque:
-            step = step._replace(is_certain=one.get("certain") is True)
-        steps[int(version)] = step
+        probed = {name: value for name, value in one.items() if name != "suspects"}
+        steps[int(version)] = UpgradeStep(tuple(map(str, one["suspects"])), probed)
     return steps
 
 
@@ -388,7 +333,7 @@ def decode_history(data: bytes) -> History:
         stored = read_json(data)
         if stored["format"] == FORMAT:
             entries = tuple(read_entry(one["shape"], one["accepted"]) for one in stored["schemas"])
-            steps = read_steps(stored, is_marked=True)
+            steps = read_steps(stored)
             return History(entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]), steps)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise ValueError("it is damaged") from None

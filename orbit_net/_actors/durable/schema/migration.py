@@ -55,13 +55,13 @@ def converted(parts: Parts, definition: ActorDefinition) -> tuple[dict[str, Any]
     if parts.state.get("state") is None:
         return None, False
     before = write_unicode_json(parts.state)
-    old = read_own_json(before)  # a copy, which the hook may change
+    old = read_own_json(before)  # a copy, which a step may change
     try:
         stored = definition.upgraded(with_tags(old["state"], old.get("tags")), old["schema"])
     except Mismatch:
         raise
-    except Exception as error:  # the upgrade hook may raise anything
-        raise Mismatch(f"upgrade_state raised {type(error).__name__}") from error
+    except Exception as error:  # an upgrade step may raise anything
+        raise Mismatch(f"an upgrade step raised {type(error).__name__}") from error
     new = {"schema": definition.version, "state": read_own_json(stored.text)}
     if stored.tags:
         new["tags"] = read_own_json(stored.tags)

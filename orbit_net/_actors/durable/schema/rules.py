@@ -37,7 +37,7 @@ class Rule(NamedTuple):
     remedy: str
 
 
-_CONVERT: Final = "raise schema_version and convert the values in upgrade_state"
+_CONVERT: Final = "raise schema_version and convert the values in an upgrade step"
 _KEEP_NAME: Final = 'keep the stored name with Annotated[T, stored_as("old")]'
 _KEEP_TYPE: Final = (
     'if it was renamed, decorate the class with @stored_as("old"); '
@@ -61,14 +61,8 @@ RULES: Final = {
     "trusted": Rule(
         _WARNING,
         "schema_version is raised, for a change that would stop the node",
-        "none, if upgrade_state converts this value",
+        "none, if an upgrade step converts this value",
     ),
-    "unseen": Rule(
-        _WARNING,
-        "a step that upgrade_state may have had cannot be found",
-        "if a conversion of that version was deleted, restore it; otherwise none",
-    ),
-    "unused": Rule(_WARNING, "upgrade_state has a step that never runs", "raise schema_version by one for each step"),
     "caller": Rule(
         _WARNING,
         "a call from the previous release breaks",
@@ -89,11 +83,8 @@ RULES: Final = {
     "newer": Rule(_FAILURE, "schema_version is lowered", "deploy the newer code again"),
     "step": Rule(
         _FAILURE,
-        "upgrade_state lacks a conversion",
-        "convert it in the step for that version, and keep the step until 'orbit-net state migrate' is done",
-    ),
-    "hook": Rule(
-        _ERROR, "upgrade_state is deleted while actors may need it", "keep it until 'orbit-net state migrate' is done"
+        "an upgrade step lacks a conversion",
+        "convert or remove it in the step for that version, and keep the step until 'orbit-net state migrate' is done",
     ),
     "renamed": Rule(
         _ERROR,
@@ -151,7 +142,7 @@ class Finding(NamedTuple):
     def remedy(self) -> str:
         """The remedy of its rule, as far as that applies to it."""
         remedy = RULES[self.rule].remedy
-        if self.method and ("upgrade_state" in remedy or self.rule == "shifted"):
+        if self.method and ("upgrade step" in remedy or self.rule == "shifted"):
             remedy = "keep this method as it was, and add another"
         if self.is_alike:
             remedy = f"if only its name changes, and not its unit or meaning, {_KEEP_NAME}; {remedy}"
@@ -167,17 +158,14 @@ class Finding(NamedTuple):
 def compare(old: ActorSchema, new: ActorSchema) -> list[Finding]:
     """Return the changes that concern values which were stored as ``old`` and are read as ``new``.
 
-    A raised version leaves errors to ``upgrade_state``, except for reminders, which that does not see.
+    A raised version leaves errors to the upgrade steps, except for reminders, which those do not see.
     """
     found: list[Finding] = []
     if old["version"] > new["version"]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
     else:
         found += state_changes(old, new)
-        lacks_hook = "hook" in new  # the key exists only as "hook": false
-        if old["version"] < new["version"] and lacks_hook:
-            found = [one._replace(rule="hook", is_alike=False) if one.verdict is _ERROR else one for one in found]
-        elif old["version"] < new["version"]:
+        if old["version"] < new["version"]:
             found = [one._replace(rule="trusted", is_alike=False) for one in found if one.verdict is _ERROR]
     for method, parameters in sorted(old["methods"].items()):
         if method in new["methods"]:

@@ -1,4 +1,4 @@
-"""Makes up a state that fits a schema, so that the schema check can try ``upgrade_state`` on it. No I/O."""
+"""Makes up a state that fits a schema, so that the schema check can try the upgrade steps on it. No I/O."""
 
 from __future__ import annotations
 

@@ -5,8 +5,9 @@ A schema has these parts:
 - the ``version`` of the class;
 - the type of its ``state``;
 - the parameters of the ``methods`` that a reminder could call;
-- the ``classes`` to which the state and those parameters refer;
-- ``"hook": false``, if the version is above 1 and the class has no ``upgrade_state``.
+- the ``classes`` to which the state and those parameters refer.
+
+A schema that a release up to 0.12.0 has recorded may also have ``"hook": false``, which no rule reads.
 
 A schema has no default values and no module names. Each type in it is written in one of these forms::
 
@@ -63,8 +64,7 @@ def schema_of(definition: ActorDefinition) -> ActorSchema:
     describer, actor_class = _Describer(), definition.actor_class
     state = describer.type(state_type_of(actor_class))
     methods = {name: describer.parameters(one.function, one.signature) for name, one in _methods(definition).items()}
-    schema = {"version": definition.version, "state": state, "methods": methods, "classes": describer.classes}
-    return schema if definition.has_hook or definition.version == 1 else schema | {"hook": False}
+    return {"version": definition.version, "state": state, "methods": methods, "classes": describer.classes}
 
 
 def _methods(definition: ActorDefinition) -> dict[str, MethodParameters]:

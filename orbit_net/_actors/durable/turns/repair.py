@@ -8,7 +8,7 @@ repair waits until ``actors.max_turn`` cancels that method.
 - ``put`` takes a JSON document in the form that ``show --json`` prints. It reads the fields ``state`` and ``schema``,
   and ignores the document's reminders.
 - If the document has no ``schema``, its state must be in the class's current form. If it has an older ``schema``, the
-  state passes through ``upgrade_state``.
+  state passes through the upgrade steps.
 - ``put`` replaces the whole state, and is not a patch: a field that you omit gets its default. To guard against
   accidents, ``put`` rejects a document that omits a top-level field whose stored value differs from the default. In
   nested objects and protobuf messages, it only prints the values at risk, so edit the whole output of ``show --json``.
@@ -191,7 +191,7 @@ def _new_state(repair: Repair, definition: ActorDefinition | None, stored: Any, 
         text, tags, _ = validated(definition, edited, repair.schema or definition.version, stored)
     except Mismatch as error:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the new state is invalid: {error}") from None
-    except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
+    except Exception as error:  # noqa: BLE001 - an upgrade step may raise anything
         _log.error("failed to convert the state that an operator gave for %s", actor, exc_info=True)
         reason = f"converting the new state failed with {type(error).__name__}; see the log of its node"
         raise _Rejected(Status.INVALID_ARGUMENT, reason) from None

@@ -149,10 +149,10 @@ class Storage:
                 stored = with_archive(stored, archive)
             digest = state_digest(stored) if stored.get("deleted") or self.snapshot.digest else b""
             return Snapshot(record.version, record.fence, read_document(stored, self._definition), digest)
-        except Exception as error:  # noqa: BLE001 - the upgrade hook may raise anything
+        except Exception as error:  # noqa: BLE001 - an upgrade step may raise anything
             self.broken = True
             _log.error("the stored state of %s cannot be read", reference, exc_info=True)
-            cause = error if isinstance(error, Mismatch) else f"upgrade_state raised {type(error).__name__}"
+            cause = error if isinstance(error, Mismatch) else f"an upgrade step raised {type(error).__name__}"
             return refusal(f"the stored state of {reference} cannot be read, and is left as it is: {cause}")
 
     async def _read(self, name: str) -> Record | Failure | None:

@@ -32,7 +32,7 @@ the output is not a snapshot of one moment.
 Its fields are:
 
 - ``version``: grows with each save, not always by one.
-- ``schema``, ``state``: as stored, before ``upgrade_state``; ``state`` is null if it was deleted or never changed.
+- ``schema``, ``state``: as stored, before any upgrade step; ``state`` is null if it was deleted or never changed.
 - ``$type``: what JSON does not show: the class of a union member, a time zone, or ``tuple``. For a union member without
   fields, it is ``as`` followed by the member's annotation.
 - ``$value``: the value that ``$type`` describes, if ``$type`` cannot be a field of the value itself. That applies to a

@@ -11,8 +11,8 @@ so a change that would make them fail is a warning, and one with the verdict *st
 
 Actor classes that do not derive from ``Actor`` are not checked.
 
-``state check`` also runs ``upgrade_state`` on made-up data. It fails if the hook looks up a key that no state has,
-returns something that is not JSON, leaves a renamed field under its old name, or sets a key that the class lacks.
+``state check`` also runs the upgrade steps on made-up data. It fails if a step is retired, returns something that is
+not JSON, leaves a renamed field under its old name, or sets a key that the class lacks.
 """
 
 import json as json_format
@@ -246,7 +246,7 @@ def migrate(
     elif earlier:
         reason = (
             "actors still store removed fields, or reminders in an earlier form. Look at such a field with "
-            "'state show' before upgrade_state erases it: it may hold a value that was never converted"
+            "'state show' before an upgrade step erases it: it may hold a value that was never converted"
         )
         print(printable(f"{actor_type}: {counts()}. Earlier schemas that stay: {earlier}, because {reason}"))
     else:

@@ -76,11 +76,11 @@ async def test_untagged_stored_union_value_is_matched_by_its_exact_fields(deploy
     with pytest.raises(InvocationFailed, match=r"state\.value\[1\]: it fits both Charge and Refund; name its class"):
         await get(await deploy(holder(list[NewCharge | Refund])))
 
-    def upgrade_state(cls, data, version):
+    def step(data):
         data["value"][1]["$type"] = "Refund"
         return data
 
-    kind = holder(list[NewCharge | Refund], schema_version=2, upgrade_state=classmethod(upgrade_state))
+    kind = holder(list[NewCharge | Refund], schema_version=2, upgrade_steps={1: step})
     assert await get(await deploy(kind)) == [NewCharge(1), Refund(2, "x")]
 
 
@@ -118,24 +118,24 @@ async def test_upgrade_hook_keeps_the_class_of_a_union_member_or_fails(deploy, s
     charge = make_dataclass("Charge", [("cents", int), ("note", str), ("tax", int, 0)])
     refund = make_dataclass("Refund", [("cents", int), *refund_fields])
     await put(await deploy(holder(list[old[0] | old[1]])), [old[0](100, "rent"), old[1](30)])
-    upgrade = classmethod(lambda cls, data, version: {"value": [*map(convert, data["value"])]})
-    actor = await deploy(holder(list[charge | refund], schema_version=2, upgrade_state=upgrade))
+    upgrade = {1: lambda data: {"value": [*map(convert, data["value"])]}}
+    actor = await deploy(holder(list[charge | refund], schema_version=2, upgrade_steps=upgrade))
     if is_read:
         assert await get(actor) == [charge(100, "rent"), refund(30)]
     else:
-        with pytest.raises(InvocationFailed, match=r"state\.value\[0\]: upgrade_state .* may have been a Charge"):
+        with pytest.raises(InvocationFailed, match=r"state\.value\[0\]: an upgrade step .* may have been a Charge"):
             await get(actor)
     assert len(store.commits) == 1
 
 
 async def test_actor_state_migration_may_reorder_or_convert_union_members(deploy, caplog):
-    def upgrade_state(cls, data, version):
+    def step(data):
         data["value"][0]["reason"] = "converted"
         return {"value": data["value"][::-1]}
 
     await put(await deploy(holder(list[Charge | Refund])), [Charge(1), Refund(2, "x")])
     wide = make_dataclass("Charge", [("amount", int), ("note", str, "")])
-    kind = holder(list[wide | NewRefund], schema_version=2, upgrade_state=classmethod(upgrade_state))
+    kind = holder(list[wide | NewRefund], schema_version=2, upgrade_steps={1: step})
     assert await get(await deploy(kind)) == [NewRefund(2, "x"), NewRefund(1, "converted")]
     assert "has given a stored Charge the fields of Refund" in caplog.text
 

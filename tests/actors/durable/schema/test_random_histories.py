@@ -1,6 +1,6 @@
 """Random histories of an application: each amount keeps its meaning, or its actor fails and stays intact.
 
-The model knows the unit in which each release stores money. A step of the hook changes that unit, and perhaps the name
+The model knows the unit in which each release stores money. An upgrade step changes that unit, and perhaps the name
 or the type of the field. ``test_random_changes`` has many more types, but only deployments.
 """
 
@@ -48,7 +48,7 @@ class Release:
                 setattr(self.state, name, kind(total))
             return total / unit
 
-        steps = {version: one for version, one in enumerate(self.steps, 1) if version not in self.deleted}
+        steps = {version: None if version in self.deleted else one for version, one in enumerate(self.steps, 1)}
         return purse(
             len(self.steps) + 1,
             steps,
@@ -135,9 +135,9 @@ class Application:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("anyio_backend", "seeds"), [("trio", range(8)), ("asyncio", range(8, 24))])
-async def test_amounts_keep_their_meaning_and_the_complete_hook_recovers_all(seeds):
+async def test_amounts_keep_their_meaning_and_the_complete_steps_recover_all(seeds):
     outcomes = Counter()
     for seed in seeds:
         async with ActorCluster([Release().actor], store=(store := MemoryStore())) as cluster:
             await Application(seed, cluster, store, outcomes).live()
-    assert outcomes.keys() >= {"failed", "refused", "clean"}
+    assert outcomes.keys() >= {"failed", "clean"}

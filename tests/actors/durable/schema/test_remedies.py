@@ -11,7 +11,7 @@ import pytest
 from orbit_net._actors.durable.schema.rules import RULES
 from orbit_net._actors.state.memory import MemoryStore
 from orbit_net.actors import Actor, stored_as
-from support.purses import CENTS, EUROS, as_written_by, balance, check, purse, put, to_euros
+from support.purses import CENTS, EUROS, check, purse, put
 from support.scripted_actors import run
 
 pytestmark = pytest.mark.anyio
@@ -64,14 +64,13 @@ CASES = [
     case("restored", "a new name", CENTS, [purse(fee=int)], "fee=None", [CENTS, purse()]),
     case("reused", "another name", purse(balance=int, a=str), [purse(fee=int, a=str)], "fee=None", [CENTS, purse()]),
     case("trusted", "none", TOTAL, [TOTAL], "total=1250"),
-    case("unused", "raise schema_version", purse(1, {1: to_euros}, balance=Decimal), [EUROS], "'12.5'"),
     case("rollback", "stop the old nodes", EUROS, [EUROS], "'12.5'"),
     case("removed-type", '@stored_as("Box")', Unrelated, [KEPT], "balance=1250"),
     case("renamed-type", '@stored_as("Box")', renamed(), [KEPT], "balance=1250"),
     case("unreadable", CONVERT, purse(balance=str), [converting(str, balance=str)], "'1250'"),
     case("newer", "the newer code", CENTS, [EUROS], "'1.5'", [EUROS], Decimal("1.5")),
-    case("step", "keep the step", purse(2, balance=Decimal), [EUROS], "'12.5'", [CENTS, EUROS]),
-    case("hook", "keep it", purse(2, total=int), [TOTAL], "total=1250", [CENTS, TOTAL]),
+    case("step", "keep the step", purse(2, {1: None}, balance=Decimal), [EUROS], "'12.5'", [CENTS, EUROS]),
+    case("step", "convert or remove it", purse(2, total=int), [TOTAL], "total=1250"),
     case(
         "renamed", 'as("balance")', purse(total=int), [purse(total=Annotated[int, stored_as("balance")])], "total=1250"
     ),
@@ -171,20 +170,8 @@ async def test_json_name_keeps_the_value_of_a_renamed_protobuf_field(actor_clust
     assert await run(cluster.actor(new), lambda self: self.state.last.total) == 5
 
 
-async def test_restored_step_converts_the_actors_of_an_unseen_one(actor_cluster):
-    faulty, fixed = (purse(3, steps, balance=Decimal) for steps in ({2: dict}, {1: to_euros, 2: dict}))
-    cluster = await actor_cluster(CENTS, store=(store := MemoryStore()))
-    await put(cluster, CENTS, balance=1250)
-    for kind in (EUROS, faulty):
-        await cluster.restart(kind)
-    as_written_by("0.4.0", store)
-    await assert_advice(store, faulty, faulty, "unseen", "restore it")
-    await cluster.restart(fixed)
-    assert await balance(cluster, fixed) == Decimal("12.5")
-
-
 def test_every_remedy_is_applied_here():
-    applied = {"renamed-proto", "unseen", *(one.id for one in CASES), *(one[0] for one in METHODS)}
+    applied = {"renamed-proto", *(one.id for one in CASES), *(one[0] for one in METHODS)}
     assert applied == {name for name, rule in RULES.items() if rule.remedy != "nothing"}
 
 

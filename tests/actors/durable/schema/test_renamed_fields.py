@@ -117,8 +117,8 @@ async def test_old_and_new_code_share_state_calls_and_reminders_after_a_rename(a
 
 
 async def test_upgrade_hook_and_repair_use_stored_names(actor_cluster):
-    upgrade = classmethod(lambda cls, data, version: {"credit": data["credit"] * 100})
-    kind, store = scripted(Plain, schema_version=2, upgrade_state=upgrade), ScriptedStore()
+    upgrade = {1: lambda data: {"credit": data["credit"] * 100}}
+    kind, store = scripted(Plain, schema_version=2, upgrade_steps=upgrade), ScriptedStore()
     store.put("Box", {"format": 1, "schema": 1, "state": {"credit": 5}})
     assert await run((await actor_cluster(kind, store=store)).actor(kind), lambda self: self.state) == Plain(500)
     assert validated(ActorDefinition.of(kind), {"credit": 7}, 2, {"credit": 5}).text == '{"credit":7}'

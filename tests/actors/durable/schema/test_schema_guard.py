@@ -104,29 +104,26 @@ async def test_running_node_records_its_schema_again_once_it_may_have_saved_in_i
         await new.restart()
 
 
-async def test_raised_schema_version_is_trusted_with_one_warning_while_its_hook_stays(actor_cluster, caplog):
-    hook = classmethod(lambda cls, data, version: {"progress": 4})
-    cluster, new = await actor_cluster(OLD), order("NEW PAID PACKED SHIPPED", schema_version=2, upgrade_state=hook)
+async def test_raised_schema_version_is_trusted_with_one_warning(actor_cluster, caplog):
+    steps = {1: lambda data: {"progress": 4}}
+    cluster, new = await actor_cluster(OLD), order("NEW PAID PACKED SHIPPED", schema_version=2, upgrade_steps=steps)
     await ship(cluster)
     await cluster.restart(new)
     assert await progress(cluster, new) == "SHIPPED"
     await cluster.restart()
-    assert caplog.text.count("would be read as PACKED. Remedy: none, if upgrade_state converts") == 1
-    with pytest.raises(ConfigurationError, match=r"upgrade_state is deleted .* read as PACKED"):
-        await cluster.restart(order("NEW PAID PACKED SHIPPED", schema_version=2))
+    assert caplog.text.count("would be read as PACKED. Remedy: none, if an upgrade step converts") == 1
 
 
 @pytest.mark.parametrize(
-    ("hook", "cause"),
+    ("step", "cause"),
     [
-        (classmethod(lambda cls, data, version: None), "upgrade_state returned None for version 1"),
-        (lambda cls, data, version: data, "upgrade_state must be a @classmethod"),
-        (classmethod(lambda cls, data, version: {"due": date.min}), "expected date string, got date"),
-        (classmethod(lambda cls, data, version: {"size": 2**53 + 1}), "too many digits for a float"),
+        (lambda data: None, r"upgrade_steps\[1\] returned None"),
+        (lambda data: {"due": date.min}, "expected date string, got date"),
+        (lambda data: {"size": 2**53 + 1}, "too many digits for a float"),
     ],
 )
-async def test_mistake_in_the_upgrade_hook_is_named(actor_cluster, hook, cause):
-    new = order("NEW", ("due", date, date.min), ("size", float, 0.0), schema_version=2, upgrade_state=hook)
+async def test_mistake_in_an_upgrade_step_is_named(actor_cluster, step, cause):
+    new = order("NEW", ("due", date, date.min), ("size", float, 0.0), schema_version=2, upgrade_steps={1: step})
     await ship(cluster := await actor_cluster(OLD))
     await cluster.restart(new)
     with pytest.raises(InvocationFailed, match=cause):

@@ -210,10 +210,11 @@ def test_version_is_trusted_for_the_state_but_not_for_reminders():
     async def swapped(self, fee: int, amount: int) -> None: ...
     async def renamed(self, total: int, fee: int, note: str = "") -> None: ...
 
-    assert rules(schema(str), schema(bytes, schema_version=2, upgrade_state=classmethod(max))) == ["trusted"]
-    assert rules(schema(str), schema(bytes, schema_version=2)) == ["hook"]
-    assert rules(schema(str, schema_version=2), schema(bytes)) == ["newer"]
-    assert rules(schema(str, _pay=old), schema(str, _pay=swapped, schema_version=2)) == ["shifted"]
+    assert rules(schema(str), schema(bytes, schema_version=2, upgrade_steps={1: dict})) == ["trusted"]
+    assert rules(schema(str, schema_version=2, upgrade_steps={1: dict}), schema(bytes)) == ["newer"]
+    assert rules(schema(str, _pay=old), schema(str, _pay=swapped, schema_version=2, upgrade_steps={1: dict})) == [
+        "shifted"
+    ]
     assert rules(schema(str, _pay=old), schema(str, _pay=renamed)) == ["parameter"]
     assert rules(schema(str, _pay=old), schema(str)) == ["method"]
 

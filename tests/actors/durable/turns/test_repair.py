@@ -4,7 +4,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 from zoneinfo import ZoneInfo
 
 import anyio
@@ -185,10 +185,7 @@ ANYTHING = {"pair": (1, [(2,)]), "a": {"$value": (1,)}, "b": {"$type": "tuple", 
 
 class Ledger(Actor[Book]):
     schema_version = 2
-
-    @classmethod
-    def upgrade_state(cls, data, version):
-        return {"anything": data.pop("old"), **data}
+    upgrade_steps: ClassVar = {1: lambda data: {"anything": data.pop("old"), **data}}
 
     async def fill(self) -> None:
         self.state = Book([Refund(1), Charge(2)], [Right(1), Left(2)], [BERLIN, TOKYO], ANYTHING, KeyValue(lease=1))

@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Generic, TypeVar
+from typing import ClassVar, Generic, TypeVar
 
 import anyio
 import pytest
@@ -149,10 +149,10 @@ async def test_call_fails_without_writing_if_the_stored_state_is_unreadable(acto
 
 class Renamed(Wallet):
     schema_version = 3
-
-    @classmethod
-    def upgrade_state(cls, data, version):
-        return {"cents": data["total"] * 100} if version == 1 else {"balance": data["cents"] // 100}
+    upgrade_steps: ClassVar = {
+        1: lambda data: {"cents": data["total"] * 100},
+        2: lambda data: {"balance": data["cents"] // 100},
+    }
 
 
 async def test_actor_state_schema_migrations_run_in_order_and_are_saved_with_the_next_change(actor_cluster, store):
