@@ -12,7 +12,8 @@ from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import EUROS, balance, check, purse
-from support.release_deployments import AMOUNT, CONVERTED, WIDENED, deploy
+from support.release_deployments import AMOUNT, CONVERTED, deploy
+from support.release_history import FACTOR
 from support.releases import COMMITS, check_out, run_on
 from support.stored_actors import ACTORS
 
@@ -35,6 +36,7 @@ async def test_schemas_in_format_1_match_the_unchanged_classes_and_refuse_a_chan
     @stored_as("Wallet")
     class Changed(Actor[make_dataclass("Purse", [("credit", int, 0)])]):
         schema_version = 3
+        upgrade_steps = {2: None}  # noqa: RUF012 - a ClassVar of Actor
 
         async def get(self) -> None: ...
 
@@ -43,12 +45,12 @@ async def test_schemas_in_format_1_match_the_unchanged_classes_and_refuse_a_chan
 
 
 @pytest.mark.anyio
-async def test_recorded_steps_accept_the_same_hook_and_reject_a_missing_one(actor_cluster):
+async def test_recorded_steps_accept_the_same_step_and_reject_a_retired_one(actor_cluster):
     store = MemoryStore()
     store.apply([Write("#schema/Box", 0, 0, RECORDS.with_name("schemas-1-steps.json").read_bytes())])
     store.apply([Write("Box", 0, 0, b'{"format":1,"schema":1,"state":{"balance":1250}}')])
-    cluster = await actor_cluster(bare := purse(2, balance=Decimal), store=store)
-    with pytest.raises(InvocationFailed, match=r"state\.balance"):
+    cluster = await actor_cluster(bare := purse(2, {1: None}, balance=Decimal), store=store)
+    with pytest.raises(InvocationFailed, match="retired version 1"):
         await balance(cluster, bare)
     await cluster.restart(EUROS)
     assert await balance(cluster, EUROS) == Decimal("12.5")
@@ -71,7 +73,7 @@ WITHOUT_A_STEP = {
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("name", WITHOUT_A_STEP)
-async def test_version_that_was_deployed_without_a_step_needs_none(actor_cluster, name):
+async def test_version_that_was_deployed_without_a_step_needs_no_conversion(actor_cluster, name):
     store, kind = MemoryStore(), WITHOUT_A_STEP[name]
     records = json.loads(RECORDS.with_name("schemas-1-optional-steps.json").read_bytes())
     store.apply([Write("#schema/Box", 0, 0, json.dumps(records[name]).encode())])
@@ -93,46 +95,23 @@ def history_of(records):
     return next(json.loads(text) for name, _, _, text in records if name == "#schema/Box")
 
 
-async def assert_refused(records, design):
-    after, error = await deploy(records, [design])
-    assert "state accept Box/" in error
-    assert after[1:] == records[1:]
-
-
-UNSEEN = WIDENED[-1] | {"steps": [["drop nulls"], *WIDENED[-1]["steps"][1:]]}
-"""A class that has replaced the conversion by a step which the probe cannot see, and which leaves ``idle`` as it is."""
-
-
-@pytest.mark.slow
 @pytest.mark.anyio
-async def test_certain_step_accepts_the_same_hook_and_rejects_one_without_the_conversion():
+async def test_step_that_an_earlier_release_has_probed_stays_in_the_record():
     records = with_certain_step()
     assert history_of(records)["steps"]["1"]["certain"] is True
     after, found = await deploy(records, CONVERTED[-1:])
     assert (history_of(after), found) == (history_of(records), [AMOUNT, "Ann"])
-    await assert_refused(records, WIDENED[-1])
-    await assert_refused(records, UNSEEN)
 
 
 @pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.anyio
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
-async def test_rollback_reads_a_certain_step_and_the_next_upgrade_restores_its_mark(tmp_path, release):
-    records = with_certain_step()
-    given = json.dumps([records, CONVERTED[-1:]])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.12.0"])
+async def test_rollback_and_the_next_upgrade_read_the_steps_of_this_release(tmp_path, release):
+    first, *_ = CONVERTED
+    renamed = first | {"name": "total", "unit": FACTOR, "steps": [["convert", "amount", "total", "int"]]}
+    records, _ = await deploy([], [first, renamed])
+    assert history_of(records)["steps"]["1"]["suspects"] == ["state.amount"]
+    given = json.dumps([records, [renamed]])
     rolled_back, found = json.loads(run_on(check_out(COMMITS[release], tmp_path), "release_deployments", given))
-    assert found == [AMOUNT, "Ann"]
-    expected = history_of(records)
-    del expected["steps"]["1"]["certain"]
-    if release == "0.4.0":
-        del expected["steps"]
-    assert history_of(rolled_back) == expected
-
-    # Even without the mark, a new class cannot do without the step.
-    await assert_refused(rolled_back, WIDENED[-1] | {"steps": [*WIDENED[-1]["steps"], ["none"]]})
-
-    upgraded, found = await deploy(rolled_back, CONVERTED[-1:])
-    assert (history_of(upgraded), found) == (history_of(records), [AMOUNT, "Ann"])
-    await assert_refused(upgraded, WIDENED[-1])
-    await assert_refused(upgraded, UNSEEN)
+    assert found == (await deploy(rolled_back, [renamed]))[1] == [AMOUNT, ""]

@@ -134,7 +134,7 @@ async def test_check_against_a_cluster_gives_the_verdict_of_a_start(cli, tmp_pat
     await cli("state check shop:OLD --plaintext", node.address, status=2)
 
 
-async def test_schema_file_changes_by_one_line_for_a_field_and_only_if_the_check_passes(cli, tmp_path):
+async def test_schema_file_gains_lines_for_a_field_and_its_earlier_schema_only_if_the_check_passes(cli, tmp_path):
     file = tmp_path / "schemas.json"
     await cli("state check shop:OLD --file", file, status=2)
     await cli("state check shop:PLAIN --write --file", file, status=2)
@@ -144,7 +144,8 @@ async def test_schema_file_changes_by_one_line_for_a_field_and_only_if_the_check
     refused = await cli("state check shop:RENAMED --write --file", file, status=1)
     assert file.read_text() == first
     await cli("state check shop:WIDER --write --file", file)
-    assert re.sub(r',\n *"limit": {"type": "int"}', "", file.read_text()) == first != file.read_text()
+    added = [line for line in file.read_text().splitlines() if line.strip(" ,") not in first]
+    assert [line.split(":")[0].strip() for line in added] == ['"limit"', '"earlier"', '{"accepted"']
     file.write_text(first)
     await cli("state accept", code_in(refused), "--file", file)
     await cli("state check shop:RENAMED --write --file", file)
@@ -203,8 +204,8 @@ async def test_migration_keeps_the_schema_of_a_field_that_a_step_leaves(cli, tmp
 async def test_migration_keeps_the_schema_of_a_removed_field_that_is_still_stored(cli, tmp_path):
     [config] = configure(tmp_path)
     await fill(config, 5)
-    async with started(config, WIDER):
-        pass
+    async with started(config, WIDER) as node:
+        await cli("state migrate --plaintext", node.address, "Box")
     async with started(config, purse("limit")) as node:
         assert "still store removed fields" in await cli("state migrate --plaintext", node.address, "Box")
     with pytest.raises(ConfigurationError, match="removed field is used again"):
@@ -329,3 +330,10 @@ async def test_node_reads_its_schemas_only_after_a_save_and_for_status(cli, tmp_
         assert loads.count("#schema/Box") == 1
         await cli("status --interval 0 --plaintext", node.address)
         assert loads.count("#schema/Box") > 1
+
+
+async def test_schema_file_refuses_a_rename_in_two_deployments_as_a_node_does(cli, tmp_path):
+    where = ["--file", tmp_path / "schemas.json"]
+    for kind in (OLD, purse("credit", "balance")):
+        await check(cli, kind, "--write", *where)
+    assert "idle actors lack a later one" in await check(cli, RENAMED, *where, status=1)

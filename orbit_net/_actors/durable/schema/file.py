@@ -1,7 +1,8 @@
 """The schema file: the schemas of an application's types, as text for version control. No I/O.
 
 The current schema of a type has one line for each field, so a diff shows what has changed. Each earlier schema is
-written on a single line. To keep the file short, an earlier schema is left out if a later one merely adds to it.
+written on a single line. To keep the file short, an earlier schema is left out if a later one merely adds
+methods or parameters to it.
 
 The file has two more sorts of entry, which a file of orbit_net 0.4.0 lacks:
 
@@ -68,7 +69,7 @@ def _history(stored: Mapping[str, Any]) -> History:
 def with_current(history: History, schema: ActorSchema) -> History:
     """Return the history of a file with a new current schema."""
     entries = (*(one for one in history.entries if one.schema != schema), Entry(schema))
-    return History(entries, digest(schema), steps=history.steps).without_redundant()
+    return History(entries, digest(schema), steps=history.steps).without_redundant(keeps_states=True)
 
 
 def write_schemas(schemas: Schemas) -> str:

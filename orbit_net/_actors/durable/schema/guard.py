@@ -33,8 +33,7 @@ An example
 
 1. The first node starts with ``Account(balance: int)``, and records that schema.
 2. The next release has ``Account(amount: int)``. The rules take this for a rename, because a single deployment removes
-   one field and adds another that could hold its values. The node stops with an error that names the fields and the
-   remedies.
+   one field and adds another. The node stops with an error that names the fields and the remedies.
 3. The developer writes ``amount: Annotated[int, stored_as("balance")]``. The stored form is now unchanged, and the node
    starts.
 
@@ -69,8 +68,6 @@ These cases need care:
 - If an actor type has no stored actors, no change of its class keeps a node from starting.
 - Raising ``schema_version`` does not help with a change to reminders, because an upgrade step converts only the
   state, and not the stored reminders.
-- A field that gets both another name and an unrelated type, such as ``cents: int`` to ``price: str``, counts as
-  removed. The node only warns.
 - Stored reminders contain arguments, so a change of a method's parameters can break them. A node therefore reads the
   stored reminders, to find out which methods they call. It checks the parameters of only those methods.
 - A node does not read all stored reminders if more than about 10,000 actors have reminders. Since any method might then

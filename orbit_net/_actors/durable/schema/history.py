@@ -41,6 +41,8 @@ _OF_ONE_DEPLOYMENT: Final = ("renamed", "renamed-proto", "trusted", "removed")
 """The rules that apply only between one deployment and the next."""
 _MIGRATED: Final = "migrated"
 """Among the accepted keys of an entry that stays only for removed fields or reminders."""
+_WHOLE: Final = "state"
+"""Among a step's ``converts``, marks that its suspects count. Up to 0.12.0, a step without it could have some too."""
 _NOT_PROBED: Final[Mapping[str, Any]] = MappingProxyType({"sample": None, "converts": []})
 
 
@@ -49,7 +51,7 @@ class UpgradeStep(NamedTuple):
 
     Attributes:
         suspects: The paths of the fields that a deployment has replaced, and that must not be left behind.
-        probed: The other stored fields. Only releases up to 0.12.0 read them, which may share the store.
+        probed: The other stored fields, which are kept for nodes up to 0.12.0 that share the store.
     """
 
     suspects: tuple[str, ...] = ()
@@ -57,7 +59,10 @@ class UpgradeStep(NamedTuple):
 
     def to_json(self) -> dict[str, Any]:
         """Return the stored form."""
-        return {**self.probed, "suspects": self.suspects}
+        stored = {**self.probed, "suspects": self.suspects}
+        if self.suspects:
+            stored["converts"] = sorted({*stored["converts"], _WHOLE})
+        return stored
 
 
 class Entry(NamedTuple):
@@ -208,13 +213,20 @@ class History:
         )
         return replace(self, entries=tuple(sorted(kept, key=lambda one: one.schema == schema)), started=digest(schema))
 
-    def without_redundant(self) -> History:
-        """Drop each schema to which a later one has only added, except the one that was started last."""
+    def without_redundant(self, *, keeps_states: bool = False) -> History:
+        """Drop each schema to which a later one has only added, except the one that was started last.
+
+        With ``keeps_states``, one stays if its state lacks a later field, which the rule "replaced" must know.
+        """
+
+        def supersedes(later: ActorSchema, schema: ActorSchema) -> bool:
+            return _extends(later, schema) and (not keeps_states or state_part(later) == state_part(schema))
+
         entries = tuple(
             one
             for index, one in enumerate(self.entries)
             if digest(one.schema) == self.started
-            or not any(_extends(later.schema, one.schema) for later in self.entries[index + 1 :])
+            or not any(supersedes(later.schema, one.schema) for later in self.entries[index + 1 :])
         )
         return replace(self, entries=entries)
 
@@ -247,8 +259,8 @@ class _HistoryRules:
     """Compares a new schema with all entries of a history.
 
     :func:`compare` sees only two schemas, but some rules need the order of deployments. With the entries ``{a}`` and
-    ``{a, b}``, the new schema ``{b}`` looks like a rename when compared with the first. It is none, because no single
-    deployment has both removed ``a`` and added ``b``. Each method here is one such rule.
+    ``{}``, the new schema ``{b}`` looks like a rename when compared with the first. It is none, because ``a`` was
+    removed before ``b`` was added. Each method here is one such rule.
     """
 
     def __init__(self, history: History, schema: ActorSchema) -> None:
@@ -282,14 +294,14 @@ class _HistoryRules:
         return _MIGRATED not in self._entries[index].accepted or bool(finding.method)
 
     def _gradual_renames(self, index: int) -> list[Finding]:
-        """Return a warning for each field that this deployment removes, after an earlier one added its successor.
+        """Return an error for each field that this deployment removes, after an earlier one added its successor.
 
         Actors that have been idle since the entry at ``index`` have only the old field.
         """
         if index in self._running or self._has_state or _MIGRATED in self._entries[index].accepted:
             return []
         removed_now = {one.path for each in self._running for one in self._changes[each] if one.rule == "removed"}
-        renames = [one for one in self._changes[index] if one.rule == "renamed" and one.path in removed_now]
+        renames = [one for one in self._changes[index] if one.target and one.path in removed_now]
         return [one._replace(rule="replaced", is_alike=False) for one in renames]
 
     def _returning_fields(self, index: int) -> list[Finding]:
@@ -319,7 +331,9 @@ def read_steps(stored: Mapping[str, Any]) -> dict[int, UpgradeStep]:
     steps = {}
     for version, one in stored.get("steps", {}).items():
         probed = {name: value for name, value in one.items() if name != "suspects"}
-        steps[int(version)] = UpgradeStep(tuple(map(str, one["suspects"])), probed)
+        probed["converts"] = [*map(str, one["converts"])]
+        suspects = one["suspects"] if _WHOLE in probed["converts"] else ()
+        steps[int(version)] = UpgradeStep(tuple(map(str, suspects)), probed)
     return steps
 
 

@@ -49,11 +49,6 @@ RULES: Final = {
     "added": Rule(Verdict.SAFE, "a field with a default is added", "nothing"),
     "widened": Rule(Verdict.SAFE, "a number gets a wider type", "nothing"),
     "removed": Rule(_WARNING, "a field is removed", f"if another field replaces it, {_CONVERT}"),
-    "replaced": Rule(
-        _WARNING,
-        "a field is removed, and idle actors lack a later one that could hold its values",
-        f"if that one replaces it, {_CONVERT}",
-    ),
     "restored": Rule(_WARNING, "a rollback restores a removed field", "if it has a new meaning, give it a new name"),
     "parameter": Rule(
         _WARNING, "a reminder's parameter gets another name", "if it has a new meaning, add another method instead"
@@ -88,8 +83,13 @@ RULES: Final = {
     ),
     "renamed": Rule(
         _ERROR,
-        "a field is removed, and one that could hold its values is added",
+        "a field is removed, and another is added",
         f"if they are unrelated, deploy the removal first; otherwise {_CONVERT}",
+    ),
+    "replaced": Rule(
+        _ERROR,
+        "a field is removed, and idle actors lack a later one that could hold its values",
+        f"if they are unrelated, raise schema_version and remove the field in an upgrade step; otherwise {_CONVERT}",
     ),
     "renamed-proto": Rule(
         _ERROR, "a protobuf field gets another name", 'keep the stored name with the option json_name = "old"'
@@ -336,6 +336,13 @@ class _Change(NamedTuple):
     field: dict[str, Any]
 
 
+def _rename(rule: str, lost: _Change, gained: _Change) -> Finding:
+    target = f"{gained.owner}.{gained.name}"
+    example = f"its stored values would be hidden, and {target} would be the default"
+    is_alike = lost.owner == gained.owner and lost.field["type"] == gained.field["type"] and "number" not in lost.field
+    return Finding(rule, f"{lost.owner}.{lost.name}", example, target=target, is_alike=is_alike)
+
+
 class _Comparison:
     """Walks two schemas in step. Each pair of classes is visited once, which ends the walk of a recursive type."""
 
@@ -376,7 +383,9 @@ class _Comparison:
     def _trial(self, old: _Type, new: _Type, *, tagged: bool = False) -> list[Finding]:
         trial = _Comparison(self._old, self._new)
         trial._seen = set(self._seen)
-        return [one for one in (*trial._pair(old, new, "", tagged=tagged), *trial.renames()) if one.rule != "widened"]
+        return [
+            one for one in (*trial._pair(old, new, "", tagged=tagged), *trial.likely_renames()) if one.rule != "widened"
+        ]
 
     def _rival(self, old: _Type, own: _Type, other: _Type, is_first: bool, path: str) -> Iterator[Finding]:
         """Check whether another member of a union takes the untagged values that are meant for ``own``."""
@@ -551,24 +560,32 @@ class _Comparison:
                     yield from _proto_field(old, new, name, place)
 
     def renames(self) -> Iterator[Finding]:
-        """Match the fields that the walk has found removed with those that it has found added."""
+        """Match the fields that the walk has found removed with those that it has found added.
+
+        A field without a likely successor matches any that its class has gained, since its type may have changed too.
+        """
         for lost in self._lost:
-            for gained in self._gained:
-                rule = "renamed"
-                if lost.owner != gained.owner:
-                    is_match = lost.name == gained.name and self._could_hold(lost, gained)
-                elif "number" in lost.field:
-                    rule, is_match = "renamed-proto", lost.field["number"] == gained.field["number"]
-                else:
-                    is_match = self._could_hold(lost, gained)
-                if is_match:
-                    target = f"{gained.owner}.{gained.name}"
-                    example = f"its stored values would be hidden, and {target} would be the default"
-                    is_alike = (
-                        rule == "renamed" and lost.owner == gained.owner and lost.field["type"] == gained.field["type"]
-                    )
-                    yield Finding(rule, f"{lost.owner}.{lost.name}", example, target=target, is_alike=is_alike)
-                    break
+            siblings = (_rename("renamed", lost, gained) for gained in self._gained if gained.owner == lost.owner)
+            found = self._likely_rename(lost) or next(siblings, None)
+            if found is not None:
+                yield found
+
+    def likely_renames(self) -> Iterator[Finding]:
+        """Match only the fields whose types, or protobuf numbers, agree."""
+        return filter(None, map(self._likely_rename, self._lost))
+
+    def _likely_rename(self, lost: _Change) -> Finding | None:
+        for gained in self._gained:
+            rule = "renamed"
+            if lost.owner != gained.owner:
+                is_match = lost.name == gained.name and self._could_hold(lost, gained)
+            elif "number" in lost.field:
+                rule, is_match = "renamed-proto", lost.field["number"] == gained.field["number"]
+            else:
+                is_match = self._could_hold(lost, gained)
+            if is_match:
+                return _rename(rule, lost, gained)
+        return None
 
     def _could_hold(self, lost: _Change, gained: _Change) -> bool:
         olds, news = _contents(lost.field["type"], self._old), _contents(gained.field["type"], self._new)

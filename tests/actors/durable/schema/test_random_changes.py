@@ -99,7 +99,7 @@ class Model:
                 return edit, node.kind == "dataclass"
             if edit == "remove" and has_members and len(parts) > 1:
                 del parts[index]
-                return edit, node.kind == "dataclass"
+                return edit, node.kind == "dataclass" and not any(one.has_default for one in parts)  # none was added
             if edit == "rename" and node.name:
                 node.name, node.stored = f"n{next(self.ids)}", ""
                 return edit, False

@@ -59,7 +59,8 @@ def retyped(rule, advice, value, faulty, fixed, expected):
 
 TOTAL, CONVERT, KEPT = converting(total=int), "raise schema_version and convert", stored_as("Box")(renamed())
 CASES = [
-    case("removed", CONVERT, purse(text=str), [converting(str, text=str)], "text='1250'"),
+    case("removed", CONVERT, purse(), [converting(str, text=str)], "text='1250'"),
+    case("renamed", CONVERT, purse(text=str), [converting(str, text=str)], "text='1250'"),
     case("replaced", CONVERT, purse(total=int), [TOTAL], "total=1250", [CENTS, purse(balance=int, total=int)]),
     case("restored", "a new name", CENTS, [purse(fee=int)], "fee=None", [CENTS, purse()]),
     case("reused", "another name", purse(balance=int, a=str), [purse(fee=int, a=str)], "fee=None", [CENTS, purse()]),

@@ -8,7 +8,9 @@ from decimal import Decimal
 
 import pytest
 
-from orbit_net._actors.durable.schema.guard import approve
+from orbit_net._actors.durable.definition import ActorDefinition
+from orbit_net._actors.durable.schema.guard import approve, history_in
+from orbit_net._actors.durable.schema.schemas import schema_of
 from orbit_net._actors.state.memory import MemoryStore
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import CENTS, EUROS, balance, check, migrate, overwrite, purse, put
@@ -223,3 +225,40 @@ async def test_check_warns_of_a_version_that_is_used_again_after_a_rollback(depl
     await cluster.restart(CENTS)
     assert "rolled back" in (await check(store, CENTS, noted(2, {1: note})))[1]
     assert "rolled back" not in (await check(store, CENTS, first))[1]
+
+
+BOTH = purse(balance=int, total=str)
+
+
+@pytest.mark.parametrize("earlier", [[], [BOTH]], ids=["at once", "in two deployments"])
+async def test_field_with_another_name_and_type_stops_the_node_until_it_is_accepted(deploy, store, earlier):
+    cluster, new = await deploy(*earlier), purse(total=str)
+    with pytest.raises(ConfigurationError, match=r"state\.balance: .* state\.total would be the default") as raised:
+        await cluster.restart(new)
+    await approve(store, "Box", re.search(r"accept Box/(\w+)", str(raised.value))[1])
+    for _ in range(2):
+        await cluster.restart(new)
+        assert await total(cluster, new) is None
+
+
+@pytest.mark.parametrize("earlier", [[], [BOTH], [purse(2, balance=int, total=str)]])
+async def test_new_version_must_convert_or_remove_a_field_that_a_later_one_replaces(deploy, earlier):
+    cluster = await deploy(*earlier, forgetful := purse(3, total=str))
+    with pytest.raises(InvocationFailed, match=r"state\.balance: an upgrade step lacks a conversion"):
+        await total(cluster, forgetful)
+    await cluster.restart(removing := purse(3, {2: lambda data: data.pop("balance")}, total=str))
+    assert await total(cluster, removing) is None
+
+
+async def test_field_that_is_removed_in_the_version_of_its_successor_stops_the_node(deploy):
+    with pytest.raises(ConfigurationError, match="idle actors lack a later one"):
+        await deploy(purse(2, balance=int, total=str), purse(2, total=str))
+
+
+@pytest.mark.parametrize("new", [purse(total=str), purse(2, total=str)], ids=["same version", "new version"])
+async def test_replacement_that_an_earlier_release_has_deployed_is_not_judged_again(deploy, store, new):
+    cluster = await deploy(BOTH)
+    history = history_in(store.records["#schema/Box"], "Box").starting(schema_of(ActorDefinition.of(new)))
+    overwrite(store, "#schema/Box", history.encode())
+    await cluster.restart(new)
+    assert await total(cluster, new) is None
