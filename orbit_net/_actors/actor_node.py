@@ -200,6 +200,7 @@ class ActorNode(Openable):
             store=lambda: self.store,
             is_active=lambda: self._router.status is NodeStatus.ACTIVE,
             hosts=self.actors.hosts,
+            nodes=self._lookup.nodes,
         )
         registry = Registry(access, self._tasks, self._links.timers, self._random, self._router.deliver)
         if self._lookup.leased:

@@ -78,6 +78,7 @@ class Registry(Host):
         actor_type = ActorClass(actor_class, name, factory)
         if actor_type.definition.stateful:
             self.schemas.add(name, actor_type.definition)
+            self.uncalled.add(name)
         self.classes[name] = actor_class
         if is_durable(actor_class):
             self.durable_types.add(name)

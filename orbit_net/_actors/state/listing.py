@@ -87,6 +87,12 @@ async def list_actors(
     return found, after
 
 
+async def has_records(store: StateStore, actor_type: str) -> bool:
+    """Return whether a type has any record, also a tombstone. Raises :class:`StorageError`."""
+    found, after = await list_actors(store, actor_type, "", "", 1)
+    return bool(found or after)
+
+
 async def list_ids(store: StateStore, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
     """Return a page of :func:`list_actors` with only the IDs."""
     found, after = await list_actors(store, actor_type, prefix, after)

@@ -92,8 +92,6 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import anyio
-
 from orbit_net._actors.durable.records.clock_mark import BEYOND
 from orbit_net._actors.durable.records.inspection import read_parts
 from orbit_net._actors.durable.schema.history import (
@@ -103,6 +101,7 @@ from orbit_net._actors.durable.schema.history import (
     errors_in,
     text_of,
 )
+from orbit_net._actors.durable.schema.pending import PendingChecks
 from orbit_net._actors.durable.schema.schemas import digest, schema_of
 from orbit_net._actors.durable.schema.upgrade_steps import Gap, review_steps
 from orbit_net._actors.state.ids import id_of
@@ -296,14 +295,13 @@ class SchemaGuard:
         self.schemas: dict[str, ActorSchema] = {}
         self.definitions: dict[str, ActorDefinition] = {}
         self.digests: dict[str, str] = {}
-        self.pending: set[str] = set()
+        self.pending = PendingChecks()
         """The types that are not admitted yet, or whose record must be read again before their next activation."""
         self.written: set[str] = set()
         """The types whose actors were saved since their record was read."""
         self.earlier: dict[str, int] = {}
         """For each admitted type, the number of other forms in which its state may be stored."""
         self._versions: dict[str, int] = {}
-        self._attempts: dict[str, _Attempt] = {}
 
     def add(self, actor_type: str, definition: ActorDefinition) -> None:
         """Register a class with state."""
@@ -339,22 +337,8 @@ class SchemaGuard:
             _log.debug("failed to check the stored schemas, retrying before the first turn: %s", cause_of(error))
 
     async def admit(self, store: StateStore, name: str) -> None:
-        """Admit a type. Concurrent callers share one attempt, so that they do not wait in turn for a failing store."""
-        while name in self.pending:
-            if (attempt := self._attempts.get(name)) is not None:
-                await attempt.done.wait()
-            else:
-                attempt = self._attempts[name] = _Attempt()
-                try:
-                    await (self._follow if name in self.earlier else self._record)(store, name)
-                    self.pending.discard(name)
-                except Exception as error:  # noqa: BLE001 - raised below
-                    attempt.error = error
-                finally:
-                    del self._attempts[name]
-                    attempt.done.set()
-            if attempt.error is not None:
-                raise attempt.error
+        """Admit a type. Raises :class:`Incompatible`, and the errors of the store."""
+        await self.pending.settle(name, lambda: (self._follow if name in self.earlier else self._record)(store, name))
 
     async def _record(self, store: StateStore, name: str) -> None:
         schema = self.schemas[name]
@@ -398,12 +382,6 @@ class SchemaGuard:
                     self._versions[name] = record.version
                 elif History().starting(schema).fitted()[0].entries and await has_actors(store, name):
                     await save(store, name, record, history.starting(schema))
-
-
-class _Attempt:
-    def __init__(self) -> None:
-        self.done = anyio.Event()
-        self.error: Exception | None = None
 
 
 def _incompatible(errors: list[str]) -> Incompatible:

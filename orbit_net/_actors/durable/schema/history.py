@@ -90,6 +90,11 @@ def code_of(findings: Iterable[Finding]) -> str:
     return digest(sorted({_key(one) for one in errors_in(findings)}))
 
 
+def code_of_failures(findings: Iterable[Finding]) -> str:
+    """Return the code with which an operator declares that some findings affect no actor."""
+    return digest(sorted(one[:3] for one in findings))
+
+
 def text_of(actor_type: str, finding: Finding, reminders: Collection[str] | None = None) -> str:
     """Return the message of a finding. ``reminders`` are the methods that have some, if that is known."""
     is_reminder = finding.method and (reminders is None or finding.method in reminders)

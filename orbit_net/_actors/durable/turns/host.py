@@ -14,6 +14,8 @@ import anyio
 
 from orbit_net._actors.durable.encoding.unknown_fields import DroppedFields
 from orbit_net._actors.durable.schema.guard import Incompatible, SchemaGuard, cause_of
+from orbit_net._actors.durable.schema.pending import PendingChecks
+from orbit_net._actors.durable.schema.renamed_types import check_new_type
 from orbit_net._actors.durable.turns.transaction import NOT_COMMITTED
 from orbit_net._actors.state.ids import reference_of
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
@@ -25,7 +27,7 @@ from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.model import Failure, InvocationFailure
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterable
     from random import Random
 
     from orbit_net._actors.durable.turns.transaction import Transaction
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.transport.timers import Timers
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net._transports.streams.settings import LinkSettings
-    from orbit_net.model import AddressableReference, Invocation
+    from orbit_net.model import AddressableReference, Invocation, NodeInfo
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -61,6 +63,7 @@ class NodeAccess(NamedTuple):
         store: Returns the state store, if the node has one.
         is_active: Returns whether the node is neither draining nor stopped.
         hosts: Returns whether an actor is active on this node.
+        nodes: Returns the nodes that the directory lists.
     """
 
     sender: Sender
@@ -69,6 +72,7 @@ class NodeAccess(NamedTuple):
     store: Callable[[], StateStore | None]
     is_active: Callable[[], bool]
     hosts: Callable[[AddressableReference], bool]
+    nodes: Callable[[], Iterable[NodeInfo]]
 
 
 class Host:
@@ -94,6 +98,8 @@ class Host:
         """The registered classes, by the name of their type."""
         self.durable_types: set[str] = set()
         self.schemas = SchemaGuard()
+        self.uncalled = PendingChecks()
+        """The types with state that this node has not activated yet, and that may be renamed ones."""
         self.expect_reminder: Callable[[int], None] = lambda _: None
         """Takes the time at which a reminder that was just saved is due."""
         self.note_scheduling: Callable[[int], None] = lambda _: None
@@ -127,16 +133,28 @@ class Host:
             with anyio.move_on_after(_START_TIMEOUT):
                 await self.schemas.admit_all(self.store)
 
+    def is_admitted(self, name: str) -> bool:
+        """Return whether a type's actors need not wait for :meth:`admit`."""
+        return name not in self.schemas.pending and name not in self.uncalled
+
     async def admit(self, reference: AddressableReference) -> Failure | InvocationFailure | None:
         """Check an actor's class against the stored schemas, or return the response for a turn that cannot start."""
+        name = reference.addressable_type
         try:
-            await self.schemas.admit(self.store, reference.addressable_type)
+            await self.schemas.admit(self.store, name)
+            await self.uncalled.settle(name, partial(self._check_new_type, name))
         except Incompatible as error:
             return refusal(str(error))
         except Exception as error:  # noqa: BLE001 - the store may be a user's
             self.log_store_failure("load", reference, cause_of(error))
             return Failure(f"failed to load the state of {reference}: {cause_of(error)}")
         return None
+
+    async def _check_new_type(self, name: str) -> None:
+        await check_new_type(self.store, name, self.schemas.schemas[name], self._is_hosted)
+
+    def _is_hosted(self, name: str) -> bool:
+        return name in self.classes or any(name in node.capabilities.addressable_types for node in self.node.nodes())
 
     def now(self) -> int:
         """Return milliseconds since the epoch."""

@@ -119,8 +119,8 @@ class DurableRunner:
 
     async def load(self) -> Failure | InvocationFailure | None:
         """Read the record. If repairs are queued, apply them instead, and end the activation."""
-        is_pending = self.reference.addressable_type in self.host.schemas.pending
-        if is_pending and (failure := await self.host.admit(self.reference)) is not None:
+        is_admitted = self.host.is_admitted(self.reference.addressable_type)
+        if not is_admitted and (failure := await self.host.admit(self.reference)) is not None:
             return failure
         self._loading = True
         if any(turn.invocation.method == REPAIR for turn in self._activation.mailbox.turns):

@@ -1,6 +1,6 @@
 """Finds and reports actor types that have state or reminders in the store, and that no node hosts.
 
-The usual cause is a renamed class: its actors start empty under the new name, and the old reminders never fire.
+The usual cause is a renamed or removed class, whose reminders then never fire.
 
 A node looks for such types 5 s after it has joined, whenever the hosted types change, and every hour. While it shows
 the warning, it looks every minute. Each search costs about one read per type, plus reading the tombstones of the types
