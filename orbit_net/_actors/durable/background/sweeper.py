@@ -5,7 +5,8 @@ deletion expire after 24 hours (:mod:`.receipts`). An actor drops them when it s
 record without state, all other receipts expire too, once the newest is 24 hours old.
 
 So the nodes periodically *sweep* the store: they read all of it, a page at a time, and remove the expired receipts. If
-an actor has a second record for receipts (its :mod:`archive`), they remove the copies there too.
+an actor has a second record for receipts (its :mod:`archive`), they remove the copies there too. From the
+buckets of evicted keys (:mod:`.overflow`), they remove all expired receipts, whether or not the actor is deleted.
 
 The actor's main record stays in the store, and keeps the time of the newest removed receipt
 (:meth:`Receipts.without_expired`). The actor needs that time to reject a very late retry. If the call was first sent at
@@ -66,6 +67,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import anyio
 
 from orbit_net._actors.durable.encoding.conversion import Mismatch
+from orbit_net._actors.durable.records import overflow
 from orbit_net._actors.durable.records.archive import ARCHIVES, archive_of, fitted, with_archive
 from orbit_net._actors.durable.records.document import ARCHIVED, FORMAT, expecting_document, parse_record
 from orbit_net._actors.durable.records.receipts import FIELDS, read_receipts
@@ -141,6 +143,8 @@ async def sweep(store: StateStore, now: Callable[[], int]) -> None:
             for record in page:
                 if record.actor.startswith(ARCHIVES):
                     await _sweep_archive(store, record, now())
+                elif record.actor.startswith(overflow.BUCKETS):
+                    await _sweep_bucket(store, record, now())
                 else:
                     await _sweep_record(store, record, now())
             after = page[-1].actor
@@ -176,6 +180,11 @@ async def _sweep_record(store: StateStore, record: Record, now: int) -> None:
             await store.commit([write, Write(name, archive.version, archive.fence, empty)])
         else:
             await store.commit([write])
+
+
+async def _sweep_bucket(store: StateStore, bucket: Record, now: int) -> None:
+    with suppress(Conflict, Mismatch):  # its actor has just removed them, or reports the damage
+        await overflow.remove_expired(store, bucket, now)
 
 
 async def _sweep_archive(store: StateStore, archive: Record, now: int) -> None:

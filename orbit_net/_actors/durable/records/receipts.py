@@ -27,6 +27,9 @@ receipt of each slot.
 A table drops its old entries, so a missing entry does not prove that a call is new. Each table therefore remembers the
 time of the newest entry that it has dropped: its *horizon*. For calls sent after the horizon, the table is complete.
 
+A repeated key carries no time, so a horizon cannot protect it. The keys that ``keys`` drops within their 24 hours move
+to other records (:mod:`.overflow`).
+
 An example
 ----------
 
@@ -127,7 +130,8 @@ _MAX_TABLE: Final = 128 * 1_024
 _SMALL_RESULT: Final = 32
 """Characters of a result that is kept as long as its receipt."""
 _KEYS: Final = 1_000
-_KEY_RETENTION: Final = 24 * 3_600_000
+"""Maximum keys in an actor's own record. Older ones go to its :mod:`.overflow`."""
+KEY_RETENTION: Final = 24 * 3_600_000
 _SLOTS: Final = 256
 _SLOT_RETENTION: Final = 120_000
 _STEP: Final = 60_000
@@ -182,6 +186,13 @@ class Table(NamedTuple):
     forgotten: int = 0
     recent: int = 0
     has_notes: bool = False
+
+    @classmethod
+    def of(cls, receipts: Mapping[str, Receipt]) -> Table:
+        """Return a table that has dropped nothing."""
+        entries = {name: _entry(name, receipt) for name, receipt in receipts.items()}
+        size = sum(size_of(text) for _, text in entries.values())
+        return cls(entries, size, has_notes=any(receipt.note for receipt in receipts.values()))
 
     def get(self, name: str) -> Receipt | None:
         """Return a receipt, or None."""
@@ -301,13 +312,13 @@ class Receipts(NamedTuple):
     def of_record_without_state(self, now: int) -> Receipts:
         """Return the receipts, all marked to expire if even the newest is old enough."""
         marked = self.of_deleted_state()
-        return marked if marked.deleted + _KEY_RETENTION <= now else self
+        return marked if marked.deleted + KEY_RETENTION <= now else self
 
     @property
     def expiry(self) -> int | None:
         """The time at which the oldest receipt of deleted state expires, or None if there is none."""
         oldest = [next(table.times(), None) for table in (self.keys, self.slots, self.retries)]
-        return min((at + _KEY_RETENTION for at in oldest if at is not None and at <= self.deleted), default=None)
+        return min((at + KEY_RETENTION for at in oldest if at is not None and at <= self.deleted), default=None)
 
     def without_expired(self, now: int) -> Receipts:
         """Drop the expired receipts of deleted state. Return the same object if there are none.
@@ -317,7 +328,7 @@ class Receipts(NamedTuple):
         expiry = self.expiry
         if expiry is None or now < expiry:
             return self
-        cutoff = min(self.deleted, now - _KEY_RETENTION)
+        cutoff = min(self.deleted, now - KEY_RETENTION)
         keys = self.keys.after(cutoff, now)
         if not any(keys.times()):
             keys = Table()  # nothing reads its horizon
@@ -340,13 +351,28 @@ class Receipts(NamedTuple):
             if receipt != _NO_RECEIPT
         }
 
+    def may_have_evicted(self, key: str, now: int) -> bool:
+        """Return whether the table lacks a key, and has dropped some that have not expired."""
+        return key not in self.keys.entries and self.keys.forgotten > now - KEY_RETENTION
+
+    def evicted_since(self, before: Receipts, now: int) -> dict[str, Receipt]:
+        """Return the unexpired receipts of keys that ``before`` has, and these lack."""
+        if self.keys is before.keys or self.keys.forgotten <= now - KEY_RETENTION:
+            return {}
+        old = before.keys.entries
+        dropped = {key: old[key][0] for key in sorted(old.keys() - self.keys.entries.keys())}
+        return {key: receipt for key, receipt in dropped.items() if receipt.at > now - KEY_RETENTION}
+
     def earlier_outcome(
-        self, header: Header, fingerprint: Fingerprint | None, now: int
+        self, header: Header, fingerprint: Fingerprint | None, now: int, evicted: Receipt | None = None
     ) -> InvocationValue | InvocationFailure | None:
-        """Return the response to a call that must not run (again), or None. A call with a key has a fingerprint."""
+        """Return the response to a call that must not run (again), or None.
+
+        A call with a key has a fingerprint. ``evicted`` is that key's receipt in the actor's overflow.
+        """
         slot = self.slots.get(header.slot)
         sequence = -1 if slot is None else int(slot.request)
-        receipt = None if fingerprint is None else self.keys.get(header.key)
+        receipt = None if fingerprint is None else self.keys.get(header.key) or evicted
         if receipt is not None and fingerprint is not None and not _is_same_call(receipt, header, fingerprint):
             if not header.derived:
                 return refusal("the idempotency key was already used with another method or other arguments", SETTLED)
@@ -396,7 +422,7 @@ class Receipts(NamedTuple):
                 receipt = Receipt(now, "", kept, None, f"{fingerprint.request} {fingerprint.digests}".strip())
             else:
                 receipt = Receipt(now, fingerprint.request, kept, None, fingerprint.digests)
-            keys = self.keys.added(header.key, receipt, now, limit=_KEYS, retention=_KEY_RETENTION)
+            keys = self.keys.added(header.key, receipt, now, limit=_KEYS, retention=KEY_RETENTION)
             receipts = Receipts(keys, *self[1:])
         if not header.slot:
             return receipts
@@ -412,7 +438,7 @@ class Receipts(NamedTuple):
         slots = slots.added(header.slot, receipt, now, limit=_SLOTS, retention=_SLOT_RETENTION)
         if header.repeated:
             retry = Receipt(receipt.at, header.sequence, None)
-            retries = retries.added(header.slot, retry, now, limit=_SLOTS, retention=_KEY_RETENTION)
+            retries = retries.added(header.slot, retry, now, limit=_SLOTS, retention=KEY_RETENTION)
         elif retries.recent or retries.forgotten > now:
             retries = retries.forgetting(0, now)
         receipts = Receipts(keys, slots, retries, leads, deleted)
@@ -425,7 +451,7 @@ class Receipts(NamedTuple):
             lead = Lead(header.sent - now, header.sent, header.sent, header.repeated)
             leads[header.caller] = lead.merged(leads.get(header.caller))
         for caller, lead in list(leads.items()):
-            if lead.last <= now - (_KEY_RETENTION if lead.retried else _SLOT_RETENTION):
+            if lead.last <= now - (KEY_RETENTION if lead.retried else _SLOT_RETENTION):
                 del leads[caller]
                 slots = slots.forgetting(lead.last, now)
                 retries = retries.forgetting(lead.last, now) if lead.retried else retries
@@ -465,6 +491,4 @@ def _read_table(name: str, stored: Mapping[str, Any]) -> Table:
     notes = within(name, _read_notes, stored.get("notes", []))
     for key, note in zip(list(receipts), notes, strict=bool(notes)):
         receipts[key] = receipts[key]._replace(note=note)
-    entries = {key: _entry(key, receipt) for key, receipt in receipts.items()}
-    size = sum(size_of(text) for _, text in entries.values())
-    return Table(entries, size, int(stored["forgotten"]), int(stored.get("recent", 0)), bool(notes))
+    return Table.of(receipts)._replace(forgotten=int(stored["forgotten"]), recent=int(stored.get("recent", 0)))

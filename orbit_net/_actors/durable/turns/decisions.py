@@ -18,6 +18,7 @@ from orbit_net.model import InvocationValue
 if TYPE_CHECKING:
     from orbit_net._actors.durable.header import Header
     from orbit_net._actors.durable.records.fingerprint import Fingerprint
+    from orbit_net._actors.durable.records.receipts import Receipt
     from orbit_net._actors.durable.records.reminders import Reminder
     from orbit_net.model import InvocationFailure, InvocationResult
 
@@ -52,9 +53,11 @@ class Ending(NamedTuple):
     document: Document | None = None
 
 
-def replay(before: Document, header: Header, fingerprint: Fingerprint | None, now: int) -> Ending | None:
-    """Return the end of a call that must not run (again), or None."""
-    result = before.receipts.earlier_outcome(header, fingerprint, now)
+def replay(
+    before: Document, header: Header, fingerprint: Fingerprint | None, now: int, evicted: Receipt | None = None
+) -> Ending | None:
+    """Return the end of a call that must not run (again), or None. ``evicted`` is its key's receipt in the overflow."""
+    result = before.receipts.earlier_outcome(header, fingerprint, now, evicted)
     if result is None:
         return None
     if not isinstance(result, InvocationValue):

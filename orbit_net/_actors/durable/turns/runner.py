@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.durable.definition import ActorDefinition, MethodDefinition
     from orbit_net._actors.durable.records.document import Document
     from orbit_net._actors.durable.records.reminders import Reminder
+    from orbit_net._actors.durable.turns.decisions import Ending
     from orbit_net._actors.durable.turns.host import Host
     from orbit_net._actors.hosting.activation import Activation
     from orbit_net._transports.streams.chain import WaitingTurn
@@ -317,11 +318,18 @@ class DurableRunner:
             return refusal(error.reason)
         if not self.definition.stateful:
             header = Header(transaction=header.transaction)  # it has no record for receipts
+        evicted = None
+        if header.key and before.receipts.may_have_evicted(header.key, self.host.now()):
+            evicted = await storage.find_evicted(header.key)
+            if isinstance(evicted, (Failure, InvocationFailure)):
+                return evicted
+            if self._activation.is_lost():
+                return INTERRUPTED
         context.scheduled = method.name if turn.background else ""
         if header.transaction or method.transactional:
             self.begin(context)
         now = self.host.now()
-        ending = decisions.replay(before, header, context.fingerprint, now)
+        ending = decisions.replay(before, header, context.fingerprint, now, evicted)
         if ending is None:
             result, after = await self._call(context, method, positional, named)
             # From here on the turn cannot be cancelled, since that would leave the outcome of its save unknown.
@@ -331,7 +339,16 @@ class DurableRunner:
                 ending = decisions.after_success(before, after, header, context.fingerprint, result, now)
             else:
                 ending = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
+        return await self._execute(ending, context, before)
+
+    async def _execute(self, ending: Ending, context: TurnContext, before: Document) -> InvocationResult:
+        """End a turn that has started from the document ``before``, and return its response."""
+        storage = self._storage
         action, result, document = ending
+        if document is not None and context.fingerprint is not None:
+            evicted = document.receipts.evicted_since(before.receipts, self.host.now())
+            if evicted and (failure := await storage.keep_evicted(evicted)) is not None:
+                return failure
         if action is decisions.COMMIT:
             return await self._commit(context, document) or result
         if action is Action.SETTLE:

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._actors.actor_stats import emit_save
 from orbit_net._actors.durable.encoding.conversion import Mismatch
 from orbit_net._actors.durable.encoding.state import COMPLETE
+from orbit_net._actors.durable.records import overflow
 from orbit_net._actors.durable.records.archive import archive_of, fitted, state_size, with_archive
 from orbit_net._actors.durable.records.document import (
     ARCHIVED,
@@ -46,8 +47,11 @@ from orbit_net._transports.streams.reply_to import CONFLICT, SAVE_FAILED, SAVE_I
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from orbit_net._actors.durable.definition import ActorDefinition
     from orbit_net._actors.durable.records.document import Document
+    from orbit_net._actors.durable.records.receipts import Receipt
     from orbit_net._actors.durable.turns.host import Host
     from orbit_net._actors.durable.turns.transaction import Transaction
     from orbit_net._actors.state.store import Record
@@ -159,8 +163,34 @@ class Storage:
         try:
             return await self._host.store.load(name)
         except Exception as error:  # noqa: BLE001 - the store may be a user's
-            self._host.log_store_failure("load", self._reference, cause_of(error))
-            return Failure(f"failed to load the state of {self._reference}: {cause_of(error)}")
+            return self._unavailable(error)
+
+    def _unavailable(self, error: Exception) -> Failure:
+        self._host.log_store_failure("load", self._reference, cause_of(error))
+        return Failure(f"failed to load the state of {self._reference}: {cause_of(error)}")
+
+    async def find_evicted(self, key: str) -> Receipt | Failure | InvocationFailure | None:
+        """Return the receipt of a key that the record has evicted, or the response for a turn that cannot start."""
+        try:
+            return await overflow.find(self._host.store, self.actor, key, self._host.now())
+        except Mismatch as error:
+            return refusal(f"the call may be a repetition, and was not run: {error}")
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            return self._unavailable(error)
+
+    async def keep_evicted(self, receipts: Mapping[str, Receipt]) -> InvocationFailure | None:
+        """Store the receipts of the keys that the next save evicts. Return the failure, if any."""
+        committed = self.snapshot.document.receipts.keys
+        for key, receipt in receipts.items():
+            stored = committed.get(key)
+            if stored is None or stored.at != receipt.at:
+                return refusal(f"nothing was saved: the transaction calls {self._reference} with too many keys")
+        try:
+            await overflow.keep(self._host.store, self.actor, receipts, self._host.now())
+        except Exception as error:  # noqa: BLE001 - the store may be a user's
+            cause = error if isinstance(error, Mismatch) else cause_of(error)
+            return self._failed(f"the state was not saved: {cause}", SAVE_FAILED)
+        return None
 
     def _write(self, snapshot: Snapshot, document: Document | None) -> Write:
         """Return the write that replaces ``snapshot`` with ``document``; without one, the check that it is current."""
