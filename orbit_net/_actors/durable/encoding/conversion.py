@@ -27,9 +27,8 @@ Both the sender and the receiver check the values. They are converted by these r
 - These rules apply only to subclasses of ``Actor``. For other actor classes, annotations are ignored, and the values
   must be JSON values.
 
-In a union, a dictionary key, a boolean or a tuple may be read back as an earlier member that can hold an equal value.
-For example, the key ``1`` in a ``dict[Decimal | int, str]`` becomes ``Decimal(1)``. The first save of such a value logs
-a warning.
+In a union, a dictionary key, a boolean or a tuple may have the JSON of an earlier member that can hold an equal value.
+For example, the key ``1`` in a ``dict[Decimal | int, str]`` would become ``Decimal(1)``. In state, that is an error.
 """
 
 from __future__ import annotations

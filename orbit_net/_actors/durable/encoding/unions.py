@@ -51,22 +51,12 @@ class Ambiguous(Mismatch):
     """A value without a tag fits several members equally well."""
 
 
-class TypeChange:
-    """Logs the first value of one annotation that is saved as one member of a union, and read as another."""
-
-    def __init__(self, place: str) -> None:
-        self._place = place
-        self._is_logged = False
-
-    def report(self, value: Any, read: Any) -> None:
-        """Log the types, but not the values."""
-        if not self._is_logged:
-            self._is_logged = True
-            text = (
-                "a saved %s in %s will be read back as an equal %s of another union member, "
-                "because both have the same JSON; annotate it with only one of them"
-            )
-            _log.warning(text, type(value).__name__, self._place, type(read).__name__)
+def type_change(value: Any, read: Any, place: str) -> Mismatch:
+    """Return the error for a value that would be read back as an equal one of another member of a union."""
+    return Mismatch(
+        f"the {type(value).__name__} would be read back as an equal {type(read).__name__}, because two members of "
+        f"{place} have the same JSON; annotate it with only one of them"
+    )
 
 
 class UnionConverter:
@@ -94,7 +84,6 @@ class UnionConverter:
         self._by_kind = {layout.kind: one for one, layout in classes}
         self._by_name = {layout.name: one for one, layout in classes if counts[layout.name] == 1}
         self._has_warned = not stored
-        self._type_change = TypeChange(names)
         self._contested = {layout.kind for one, layout in classes if any(_may_read(other, one) for other in members)}
         """The classes whose JSON might be taken for another member's."""
 
@@ -152,7 +141,7 @@ class UnionConverter:
                 return labelled
         if is_equal:  # no tag keeps its type: a boolean takes none, and a tuple has its own
             if any(is_same(meant, value) for _, meant, _ in equal):
-                self._type_change.report(value, self._read(first))
+                raise type_change(value, self._read(first), self._names)
             return first
         raise self._misread(value)
 

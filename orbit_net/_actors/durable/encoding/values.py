@@ -43,7 +43,7 @@ from orbit_net._actors.durable.encoding.conversion import (
 )
 from orbit_net._actors.durable.encoding.scalars import SCALARS, STORED_SCALARS
 from orbit_net._actors.durable.encoding.tags import UNTAGGED, tag_of, tagged
-from orbit_net._actors.durable.encoding.unions import TypeChange, UnionConverter
+from orbit_net._actors.durable.encoding.unions import UnionConverter, type_change
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net.errors import ConfigurationError
 
@@ -114,8 +114,10 @@ class Converters:
             return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any, in_union=in_union))
         if origin in _MAPPINGS:
             key, value = arguments or (str, Any)
-            change = TypeChange(f"the keys of {_label(annotation)}") if self._exact and _has_union(key) else None
-            return _mapping(self.of(str if key is Any else key), self.of(value, in_union=in_union), change)
+            has_rivals = self._exact and _has_union(key)
+            return _mapping(
+                self.of(str if key is Any else key), self.of(value, in_union=in_union), has_rivals=has_rivals
+            )
         if origin in _LOSSY or arguments or not isinstance(origin, type):
             raise _unsupported(annotation)
         known = self._classes
@@ -306,8 +308,8 @@ def _fixed(items: list[Converter]) -> Converter:
     return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))
 
 
-def _mapping(key: Converter, item: Converter, change: TypeChange | None) -> Converter:
-    """A key that is not a string in JSON is written as its JSON text. ``change`` is for saved keys with a union."""
+def _mapping(key: Converter, item: Converter, *, has_rivals: bool) -> Converter:
+    """A key that is not a string in JSON is written as its JSON text. ``has_rivals`` is for saved keys with a union."""
     plain_key, plain = str if key.plain is str else None, item.plain
 
     def read_key(text: str) -> Any:
@@ -335,8 +337,8 @@ def _mapping(key: Converter, item: Converter, change: TypeChange | None) -> Conv
         if read != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         # An int for a float is converted on purpose, which decoding its JSON value shows.
-        if change and not is_same(read, value) and is_same(visiting(IGNORE_UNKNOWN, key.decode, written), value):
-            change.report(value, read)
+        if has_rivals and not is_same(read, value) and is_same(visiting(IGNORE_UNKNOWN, key.decode, written), value):
+            raise type_change(value, read, "the key's union")
         return text
 
     def convert(keys: Callable[[Any], Any], values: Callable[[Any], Any], given: Any) -> Any:

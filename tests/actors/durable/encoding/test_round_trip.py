@@ -182,9 +182,10 @@ def test_value_that_would_change_is_not_saved(annotation, value, reason):
         (Left | Any, (1,)),
     ],
 )
-def test_value_whose_type_no_tag_can_keep_is_saved_as_an_equal_one(annotation, value):
+def test_value_whose_type_no_tag_can_keep_is_refused(annotation, value):
     codec = StateCodec(kind := holder(annotation), "Box")
-    assert codec.read(codec.write(kind([value]))).value == [value]
+    with pytest.raises(ValueError, match="read back as an equal"):
+        codec.write(kind([value]))
 
 
 def test_key_that_a_string_annotation_marks_as_not_required_may_be_missing():

@@ -59,22 +59,24 @@ def test_default_that_changes_later_is_logged_once(caplog):
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value", "warnings"),
+    ("annotation", "value", "is_refused"),
     [
-        (dict[Decimal | int, str], {1: ""}, 1),
-        (dict[Decimal | int, str], {Decimal(1): ""}, 0),
-        (dict[float | None, str], {1: ""}, 0),
-        (dict[tuple[Decimal | float, int], str], {(Decimal(1), 1): ""}, 0),
-        (list[float] | list[int], [1], 0),
-        (float | str, 1, 0),
-        (Switch | bool, True, 1),
+        (dict[Decimal | int, str], {1: ""}, True),
+        (dict[Decimal | int, str], {Decimal(1): ""}, False),
+        (dict[float | None, str], {1: ""}, False),
+        (dict[tuple[Decimal | float, int], str], {(Decimal(1), 1): ""}, False),
+        (list[float] | list[int], [1], False),
+        (float | str, 1, False),
+        (Switch | bool, True, True),
     ],
 )
-def test_value_that_is_read_back_as_another_union_member_is_logged_once(annotation, value, warnings, caplog):
+def test_value_that_would_be_read_back_as_another_union_member_is_refused(annotation, value, is_refused):
     kind, codec = codec_of(annotation | None, lambda: None)
-    for _ in range(2):
+    if is_refused:
+        with pytest.raises(ValueError, match="read back as an equal"):
+            codec.write(kind(value))
+    else:
         assert codec.read(codec.write(kind(value))).value == value
-    assert caplog.text.count("of another union member") == warnings
 
 
 def desk_of(invoice):
