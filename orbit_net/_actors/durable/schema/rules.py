@@ -126,7 +126,7 @@ class Finding(NamedTuple):
         field: For an added field, its old class and its name; for a removed one, its new class and its name.
         target: For a renamed field, its new path.
         is_alike: Whether a renamed field keeps its class and its type.
-        wider: For a widened number, its new type.
+        needs_name: Whether stored objects without a class name would be read as another class.
     """
 
     rule: str
@@ -136,7 +136,7 @@ class Finding(NamedTuple):
     field: tuple[str, str] = ("", "")
     target: str = ""
     is_alike: bool = False
-    wider: str = ""
+    needs_name: bool = False
 
     @property
     def remedy(self) -> str:
@@ -389,7 +389,8 @@ class _Comparison:
 
     def _rival(self, old: _Type, own: _Type, other: _Type, is_first: bool, path: str) -> Iterator[Finding]:
         """Check whether another member of a union takes the untagged values that are meant for ``own``."""
-        if old.kind == own.kind == other.kind and old.kind in ("dataclass", "NamedTuple"):
+        are_classes = old.kind == own.kind == other.kind and old.kind in ("dataclass", "NamedTuple")
+        if are_classes:
             if not _fits(old, other):
                 return
             is_named = own.name == old.name and _fits(old, own)
@@ -405,7 +406,7 @@ class _Comparison:
             findings = self._trial(old, other)
             if all(one.verdict is not _ERROR for one in findings):
                 return
-        yield Finding("union", path, f"a stored {old.name} would be read as {other.name}")
+        yield Finding("union", path, f"a stored {old.name} would be read as {other.name}", needs_name=are_classes)
 
     def _pair(self, old: _Type, new: _Type, path: str, *, tagged: bool) -> Iterator[Finding]:
         if isinstance(old.body, dict) and "kind" in old.body:
@@ -423,7 +424,7 @@ class _Comparison:
         elif old.kind in _OBJECTS:
             yield from self._object(old, new, path, tagged=tagged)
         elif (old.kind, new.kind) in _WIDER:
-            yield _retyped(old, new, path)._replace(rule="widened", wider=new.kind)
+            yield _retyped(old, new, path)._replace(rule="widened")
         elif old.kind != new.kind:
             is_json = old.kind in ("None", "bool", "int", "float", "str")
             if not (is_json and new.kind == "Any"):

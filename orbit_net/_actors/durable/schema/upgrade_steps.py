@@ -8,6 +8,8 @@ record is upgraded, its suspects are compared before the steps and after them. I
 or under another that the class lacks, and the steps have not set the new field, that is a *gap*. The actor fails, and
 its record stays as it is. An operator can declare with ``orbit-net state accept`` that the values are not needed.
 
+A field is also a suspect if its objects have no class name, and a union would read them as another class.
+
 Suspects are recorded, and not derived at each start, so that only new deployments are judged.
 
 A node calls a step only with stored values. ``orbit-net state check`` also tries the steps on made-up states
@@ -43,7 +45,7 @@ class Gap(NamedTuple):
 
     Attributes:
         version: The version that has the fields.
-        changes: Their renames.
+        changes: Their renames, or the unions that would misread them.
         fields: The result of :func:`_readable_names` for the current schema.
     """
 
@@ -141,9 +143,10 @@ def _error_of_reading(definition: ActorDefinition, data: Any) -> Exception | Non
     return None
 
 
-def _renames(history: History, version: int, schema: ActorSchema) -> list[Finding]:
+def _conversions(history: History, version: int, schema: ActorSchema) -> list[Finding]:
+    """Return the changes since a version that no record may pass unconverted."""
     schemas = (one.schema for one in history.entries if one.schema["version"] == version)
-    return [one for old in schemas for one in state_changes(old, schema) if one.verdict is Verdict.ERROR and one.target]
+    return [one for old in schemas for one in state_changes(old, schema) if one.target or one.needs_name]
 
 
 def _unambiguous(renames: list[Finding]) -> list[Finding]:
@@ -151,7 +154,7 @@ def _unambiguous(renames: list[Finding]) -> list[Finding]:
     example = "its stored values would be hidden; once they are converted, remove the old key"
     return [
         one._replace(target="", example=example)
-        if any(other.target == one.target and other.path != one.path for other in renames)
+        if one.target and any(other.target == one.target and other.path != one.path for other in renames)
         else one
         for one in renames
     ]
@@ -164,7 +167,12 @@ def _with_new_suspects(history: History, schema: ActorSchema) -> dict[int, Upgra
         return steps
     removed = {one.path for one in state_changes(history.previous, schema) if one.rule == "removed"}
     for version in sorted({one["version"] for one in history.stored if one["version"] < schema["version"]}):
-        replaced = removed & {one.path for one in _renames(history, version, schema)}
+        earlier = _conversions(history, version, history.previous)
+        replaced = {
+            one.path
+            for one in _conversions(history, version, schema)
+            if one.path in removed or (one.needs_name and one not in earlier)
+        }
         if replaced:
             step = steps.get(version, UpgradeStep())
             steps[version] = step._replace(suspects=tuple(sorted({*step.suspects, *replaced})))
@@ -177,7 +185,7 @@ def review_steps(history: History, schema: ActorSchema) -> tuple[History, list[G
     approved = history.approved
     gaps = []
     for version, step in sorted(steps.items()):
-        changes = [one for one in _renames(history, version, schema) if one.path in step.suspects]
+        changes = [one for one in _conversions(history, version, schema) if one.path in step.suspects]
         if version >= schema["version"] or not changes:
             continue
         gap = Gap(version, tuple(_unambiguous(changes)), _readable_names(schema))

@@ -320,9 +320,10 @@ class DurableRunner:
             header = Header(transaction=header.transaction)  # it has no record for receipts
         evicted = None
         if header.key and before.receipts.may_have_evicted(header.key, self.host.now()):
-            evicted = await storage.find_evicted(header.key)
-            if isinstance(evicted, (Failure, InvocationFailure)):
-                return evicted
+            found = await storage.find_evicted(header.key)
+            if isinstance(found, (Failure, InvocationFailure)):
+                return found
+            evicted = found
             if self._activation.is_lost():
                 return INTERRUPTED
         context.scheduled = method.name if turn.background else ""

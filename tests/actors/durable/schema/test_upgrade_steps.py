@@ -262,3 +262,16 @@ async def test_replacement_that_an_earlier_release_has_deployed_is_not_judged_ag
     overwrite(store, "#schema/Box", history.encode())
     await cluster.restart(new)
     assert await total(cluster, new) is None
+
+
+async def test_object_that_a_new_union_would_read_as_another_class_fails_until_a_step_names_it(actor_cluster):
+    charge, refund = (make_dataclass(name, [("amount", int)]) for name in ("Charge", "Refund"))
+    wider = make_dataclass("Charge", [("amount", int), ("note", str, "")])
+    cluster = await actor_cluster(old := purse(last=charge))
+    await put(cluster, old, last=charge(5))
+    await cluster.restart(forgetful := purse(2, last=wider | refund))
+    with pytest.raises(InvocationFailed, match="a stored Charge would be read as Refund"):
+        await put(cluster, forgetful)
+    naming = purse(2, {1: lambda data: data["last"].update({"$type": "Charge"})}, last=wider | refund)
+    await cluster.restart(naming)
+    assert await run(cluster.actor(naming), lambda self: self.state.last) == wider(5)
