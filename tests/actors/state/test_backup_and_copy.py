@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
+from orbit_net._actors.durable.records import receipts
 from orbit_net._actors.node import operator_service
 from orbit_net._actors.node.backup.file import read_any_backup
 from orbit_net._actors.node.store.record import recorded_identity
@@ -22,6 +23,7 @@ from orbit_net.proto.etcdserverpb.services import KvStub, MaintenanceStub, Watch
 from support.etcd_server import free_ports
 from support.state_stores import new_namespace, store_of
 from support.stored_data import unpack
+from support.wallets import Wallet
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
@@ -99,6 +101,28 @@ async def test_backup_restores_state_and_reminders_to_any_store(configure, tmp_p
         await check(store)
         assert await store.load("#receipts/x") is not None
         assert original.id != (await read_identity(store)).id == recorded_identity(tmp_path / "new").id
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("anyio_backend", ["trio"])  # the commands run on asyncio
+async def test_evicted_idempotency_keys_outlast_a_copy_and_a_restore(configure, tmp_path, monkeypatch):
+    async def deposit_all(node):
+        node.register(Wallet)
+        for number in range(8):
+            await node.actors.actor(Wallet, "ann", idempotency_key=str(number)).deposit(1)
+        assert await node.actors.actor(Wallet, "ann").balance() == 8
+
+    monkeypatch.setattr(receipts, "_KEYS", 2)
+    old, copied = await configure("old", "sqlite"), await configure("copied", "sqlite")
+    restored, backup = await configure("restored", "keyspace"), tmp_path / "cluster.backup"
+    async with running(old) as (node, _):
+        await deposit_all(node)
+        assert await run("backup", "--plaintext", node.address, backup) == 0
+    assert await run("state", "copy", old, copied) == 0
+    assert await run("snapshot", "restore", backup, "--config", restored) == 0
+    for file in (copied, restored):
+        async with running(file) as (node, _):
+            await deposit_all(node)
 
 
 @pytest.mark.slow
