@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.durable.encoding.conversion import Mismatch
 from orbit_net._actors.durable.records.document import expecting_document
-from orbit_net._actors.durable.records.receipts import KEY_RETENTION, Table, read_receipts
+from orbit_net._actors.durable.records.receipts import KEY_RETENTION, Table, receipts_in
 from orbit_net._actors.state.store import Conflict, Write
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.strict_json import read_json
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 BUCKETS: Final = "#keys/"
 """The start of each bucket's ID."""
 _FORMAT: Final = 1
-_FULL: Final = 8 * 1_024
-"""Bytes of receipts from which a bucket takes no more. With short keys, that is about a hundred."""
+_FULL: Final = 4 * 1_024
+"""Bytes from which a bucket takes no more. With short keys, that is about 70."""
 _ATTEMPTS: Final = 4
 """Writes of one bucket that may meet a sweep, or an earlier activation's late write."""
 
@@ -55,7 +55,7 @@ def _read(record: Record) -> dict[str, Receipt]:
             stored = read_json(record.data)
             if stored["format"] != _FORMAT:
                 raise Mismatch(f"it has format {stored['format']!r:.20}, and this release reads only {_FORMAT}")
-            return {key: receipt for key, (receipt, _) in read_receipts(stored).keys.entries.items()}
+            return receipts_in("keys", stored["keys"]) if "keys" in stored else {}
     except Mismatch as error:
         raise Mismatch(f"the record {record.actor} with earlier idempotency keys cannot be read: {error}") from None
 
@@ -99,7 +99,7 @@ async def _fill(store: StateStore, bucket: str, receipts: Mapping[str, Receipt],
         record = await store.load(bucket)
         stored = {} if record is None else _read(record)
         kept, rest = _unexpired(stored, now), {}
-        size = Table.of(kept).size
+        size = len(record.data) if record is not None and len(kept) == len(stored) else Table.of(kept).size
         for key, receipt in receipts.items():
             if key in kept or size < _FULL:
                 kept[key] = receipt

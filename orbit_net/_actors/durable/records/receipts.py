@@ -486,9 +486,15 @@ def read_receipts(document: Mapping[str, Any]) -> Receipts:
     return Receipts(keys, slots, retries, leads, int(document.get("deleted", 0)))
 
 
-def _read_table(name: str, stored: Mapping[str, Any]) -> Table:
+def receipts_in(name: str, stored: Mapping[str, Any]) -> dict[str, Receipt]:
+    """Return the receipts of one parsed table. Raises as :func:`read_receipts`."""
     receipts: dict[str, Receipt] = within(name, _read_entries, stored["receipts"])
     notes = within(name, _read_notes, stored.get("notes", []))
     for key, note in zip(list(receipts), notes, strict=bool(notes)):
         receipts[key] = receipts[key]._replace(note=note)
-    return Table.of(receipts)._replace(forgotten=int(stored["forgotten"]), recent=int(stored.get("recent", 0)))
+    return receipts
+
+
+def _read_table(name: str, stored: Mapping[str, Any]) -> Table:
+    table = Table.of(receipts_in(name, stored))
+    return table._replace(forgotten=int(stored["forgotten"]), recent=int(stored.get("recent", 0)))

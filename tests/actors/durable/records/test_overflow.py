@@ -46,7 +46,7 @@ def store():
 def small(monkeypatch):
     """Let a record hold three keys, and a bucket two."""
     monkeypatch.setattr(receipts, "_KEYS", 3)
-    monkeypatch.setattr(overflow, "_FULL", 100)
+    monkeypatch.setattr(overflow, "_FULL", 150)
 
 
 async def pay(cluster, orders, amount=1):
