@@ -79,6 +79,8 @@ def add_field_with_a_step(design, random, fresh):
 
 
 def remove_field(design, random, fresh):
+    if design["extras"] and not HAS_ONE_HOOK:  # without a step, a field that was added later looks like its successor
+        design["steps"].append(["drop", design["extras"][0]])
     del design["extras"][:1]
 
 
@@ -103,6 +105,8 @@ def upgraded(data, step):
             return {name: value for name, value in data.items() if value is not None}
         case ["replace null"]:
             data["owner"] = data.get("owner") or ""
+        case ["drop", name]:
+            data.pop(name, None)
         case ["fill", name]:
             data.setdefault(name, True)
     return data
