@@ -24,6 +24,7 @@ async def test_each_stored_version_keeps_its_meaning(actor_cluster: Any, version
     @stored_as("Wallet")
     class OldWallet(Actor[old_purse]):  # type: ignore[valid-type]
         schema_version = version
+        upgrade_steps = dict.fromkeys(range(1, version))
 
         async def store(self) -> None:
             self.state = old_purse(**STORED[version])
