@@ -23,9 +23,7 @@ def _three_versions(step, unit):
 
 
 CONVERTED = _three_versions(["convert", "amount", "amount", "Decimal"], FACTOR)
-"""Version 2 turns an int into a Decimal of another unit. The probe sees that step, but not its paths."""
-WIDENED = _three_versions(["none"], 1)
-"""The same schemas without that step. After ``CONVERTED``, the last one is a class that has lost it."""
+"""Version 2 turns an int into a Decimal of another unit."""
 
 
 async def deploy(records, designs):

@@ -25,19 +25,15 @@ A starting node compares its own schema with each recorded one (:mod:`.rules`). 
 - Any other change is safe, or gets a warning.
 
 Schemas cannot show a change of meaning, such as cents to euros. For such a change, a class raises its
-``schema_version``, and converts old states in its ``upgrade_state`` hook.
-
-Later versions of the class must keep each conversion in the hook, because old states may still be stored. To notice a
-lost conversion, :mod:`.upgrade_steps` finds out which fields the hook converts. It does so by calling the hook with
-placeholders instead of values (:mod:`.step_probe`).
+``schema_version``, and declares a function for each earlier version in ``upgrade_steps``. :mod:`.upgrade_steps` checks
+that those leave no replaced field behind.
 
 An example
 ----------
 
 1. The first node starts with ``Account(balance: int)``, and records that schema.
 2. The next release has ``Account(amount: int)``. The rules take this for a rename, because a single deployment removes
-   one field and adds another that could hold its values. The node stops with an error that names the fields and the
-   remedies.
+   one field and adds another. The node stops with an error that names the fields and the remedies.
 3. The developer writes ``amount: Annotated[int, stored_as("balance")]``. The stored form is now unchanged, and the node
    starts.
 
@@ -67,13 +63,11 @@ These cases need care:
 
 - If an actor's state cannot be read, each call of that actor fails with an ``InvocationFailed`` that names the field.
   The record stays as it is. The actor works again with code that can read the record, or after a repair.
-- If you raise ``schema_version`` and have an ``upgrade_state``, you may reuse a removed field's name: the node trusts
-  that hook to drop the old values.
+- If you raise ``schema_version``, you may reuse a removed field's name: the node trusts the upgrade step to drop the
+  old values.
 - If an actor type has no stored actors, no change of its class keeps a node from starting.
-- Raising ``schema_version`` does not help with a change to reminders, because ``upgrade_state`` converts only the
+- Raising ``schema_version`` does not help with a change to reminders, because an upgrade step converts only the
   state, and not the stored reminders.
-- A field that gets both another name and an unrelated type, such as ``cents: int`` to ``price: str``, counts as
-  removed. The node only warns.
 - Stored reminders contain arguments, so a change of a method's parameters can break them. A node therefore reads the
   stored reminders, to find out which methods they call. It checks the parameters of only those methods.
 - A node does not read all stored reminders if more than about 10,000 actors have reminders. Since any method might then
@@ -98,8 +92,6 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import anyio
-
 from orbit_net._actors.durable.records.clock_mark import BEYOND
 from orbit_net._actors.durable.records.inspection import read_parts
 from orbit_net._actors.durable.schema.history import (
@@ -109,8 +101,9 @@ from orbit_net._actors.durable.schema.history import (
     errors_in,
     text_of,
 )
+from orbit_net._actors.durable.schema.pending import PendingChecks
 from orbit_net._actors.durable.schema.schemas import digest, schema_of
-from orbit_net._actors.durable.schema.upgrade_steps import Gap, expected_gaps, hook_warnings, review_steps
+from orbit_net._actors.durable.schema.upgrade_steps import Gap, review_steps
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import list_actors
 from orbit_net._actors.state.store import MAX_ID, SCHEMAS, Conflict, Record, Write
@@ -302,14 +295,13 @@ class SchemaGuard:
         self.schemas: dict[str, ActorSchema] = {}
         self.definitions: dict[str, ActorDefinition] = {}
         self.digests: dict[str, str] = {}
-        self.pending: set[str] = set()
+        self.pending = PendingChecks()
         """The types that are not admitted yet, or whose record must be read again before their next activation."""
         self.written: set[str] = set()
         """The types whose actors were saved since their record was read."""
         self.earlier: dict[str, int] = {}
         """For each admitted type, the number of other forms in which its state may be stored."""
         self._versions: dict[str, int] = {}
-        self._attempts: dict[str, _Attempt] = {}
 
     def add(self, actor_type: str, definition: ActorDefinition) -> None:
         """Register a class with state."""
@@ -345,39 +337,19 @@ class SchemaGuard:
             _log.debug("failed to check the stored schemas, retrying before the first turn: %s", cause_of(error))
 
     async def admit(self, store: StateStore, name: str) -> None:
-        """Admit a type. Concurrent callers share one attempt, so that they do not wait in turn for a failing store."""
-        while name in self.pending:
-            if (attempt := self._attempts.get(name)) is not None:
-                await attempt.done.wait()
-            else:
-                attempt = self._attempts[name] = _Attempt()
-                try:
-                    await (self._follow if name in self.earlier else self._record)(store, name)
-                    self.pending.discard(name)
-                except Exception as error:  # noqa: BLE001 - raised below
-                    attempt.error = error
-                finally:
-                    del self._attempts[name]
-                    attempt.done.set()
-            if attempt.error is not None:
-                raise attempt.error
+        """Admit a type. Raises :class:`Incompatible`, and the errors of the store."""
+        await self.pending.settle(name, lambda: (self._follow if name in self.earlier else self._record)(store, name))
 
     async def _record(self, store: StateStore, name: str) -> None:
-        schema, definition = self.schemas[name], self.definitions[name]
+        schema = self.schemas[name]
         for _ in range(_ATTEMPTS):
             found = await review(store, name, schema)
             if errors := found.errors(name):
                 raise _incompatible(errors)
-            history, gaps, unseen = review_steps(found.history, definition, schema)
-            warnings = found.warnings(name) + [text_of(name, one) for one in hook_warnings(definition)]
-            certain = [one for one in gaps if not one.changes]  # the others need a sample
-            of_old_actors = [gap_text(name, one) for one in expected_gaps(history, definition, certain)]
-            of_old_actors += [text_of(name, one) for one in unseen]
-            if of_old_actors and await has_actors(store, name):
-                warnings += of_old_actors
+            history, gaps = review_steps(found.history, schema)
             history = history.starting(schema)
             if await save(store, name, found.record, history):
-                for warning in warnings:
+                for warning in found.warnings(name):
                     _log.warning("a class differs from its stored state: %s", warning)
                 self._adopt(name, history, gaps)
                 return
@@ -404,18 +376,12 @@ class SchemaGuard:
         schema, record = self.schemas[name], await store.load(record_of(name))
         if record is None or record.version != self._versions.get(name):
             with suppress(Incompatible):
-                history, gaps, _ = review_steps(history_in(record, name), self.definitions[name], schema)
+                history, gaps = review_steps(history_in(record, name), schema)
                 self._adopt(name, history, gaps)
                 if record is not None and history.has(schema):
                     self._versions[name] = record.version
                 elif History().starting(schema).fitted()[0].entries and await has_actors(store, name):
                     await save(store, name, record, history.starting(schema))
-
-
-class _Attempt:
-    def __init__(self) -> None:
-        self.done = anyio.Event()
-        self.error: Exception | None = None
 
 
 def _incompatible(errors: list[str]) -> Incompatible:

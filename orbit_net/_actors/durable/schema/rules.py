@@ -37,7 +37,7 @@ class Rule(NamedTuple):
     remedy: str
 
 
-_CONVERT: Final = "raise schema_version and convert the values in upgrade_state"
+_CONVERT: Final = "raise schema_version and convert the values in an upgrade step"
 _KEEP_NAME: Final = 'keep the stored name with Annotated[T, stored_as("old")]'
 _KEEP_TYPE: Final = (
     'if it was renamed, decorate the class with @stored_as("old"); '
@@ -49,11 +49,6 @@ RULES: Final = {
     "added": Rule(Verdict.SAFE, "a field with a default is added", "nothing"),
     "widened": Rule(Verdict.SAFE, "a number gets a wider type", "nothing"),
     "removed": Rule(_WARNING, "a field is removed", f"if another field replaces it, {_CONVERT}"),
-    "replaced": Rule(
-        _WARNING,
-        "a field is removed, and idle actors lack a later one that could hold its values",
-        f"if that one replaces it, {_CONVERT}",
-    ),
     "restored": Rule(_WARNING, "a rollback restores a removed field", "if it has a new meaning, give it a new name"),
     "parameter": Rule(
         _WARNING, "a reminder's parameter gets another name", "if it has a new meaning, add another method instead"
@@ -61,14 +56,8 @@ RULES: Final = {
     "trusted": Rule(
         _WARNING,
         "schema_version is raised, for a change that would stop the node",
-        "none, if upgrade_state converts this value",
+        "none, if an upgrade step converts this value",
     ),
-    "unseen": Rule(
-        _WARNING,
-        "a step that upgrade_state may have had cannot be found",
-        "if a conversion of that version was deleted, restore it; otherwise none",
-    ),
-    "unused": Rule(_WARNING, "upgrade_state has a step that never runs", "raise schema_version by one for each step"),
     "caller": Rule(
         _WARNING,
         "a call from the previous release breaks",
@@ -89,16 +78,18 @@ RULES: Final = {
     "newer": Rule(_FAILURE, "schema_version is lowered", "deploy the newer code again"),
     "step": Rule(
         _FAILURE,
-        "upgrade_state lacks a conversion",
-        "convert it in the step for that version, and keep the step until 'orbit-net state migrate' is done",
-    ),
-    "hook": Rule(
-        _ERROR, "upgrade_state is deleted while actors may need it", "keep it until 'orbit-net state migrate' is done"
+        "an upgrade step lacks a conversion",
+        "convert or remove it in the step for that version, and keep the step until 'orbit-net state migrate' is done",
     ),
     "renamed": Rule(
         _ERROR,
-        "a field is removed, and one that could hold its values is added",
+        "a field is removed, and another is added",
         f"if they are unrelated, deploy the removal first; otherwise {_CONVERT}",
+    ),
+    "replaced": Rule(
+        _ERROR,
+        "a field is removed, and idle actors lack a later one that could hold its values",
+        f"if they are unrelated, raise schema_version and remove the field in an upgrade step; otherwise {_CONVERT}",
     ),
     "renamed-proto": Rule(
         _ERROR, "a protobuf field gets another name", 'keep the stored name with the option json_name = "old"'
@@ -135,7 +126,7 @@ class Finding(NamedTuple):
         field: For an added field, its old class and its name; for a removed one, its new class and its name.
         target: For a renamed field, its new path.
         is_alike: Whether a renamed field keeps its class and its type.
-        wider: For a widened number, its new type.
+        needs_name: Whether stored objects without a class name would be read as another class.
     """
 
     rule: str
@@ -145,13 +136,13 @@ class Finding(NamedTuple):
     field: tuple[str, str] = ("", "")
     target: str = ""
     is_alike: bool = False
-    wider: str = ""
+    needs_name: bool = False
 
     @property
     def remedy(self) -> str:
         """The remedy of its rule, as far as that applies to it."""
         remedy = RULES[self.rule].remedy
-        if self.method and ("upgrade_state" in remedy or self.rule == "shifted"):
+        if self.method and ("upgrade step" in remedy or self.rule == "shifted"):
             remedy = "keep this method as it was, and add another"
         if self.is_alike:
             remedy = f"if only its name changes, and not its unit or meaning, {_KEEP_NAME}; {remedy}"
@@ -167,17 +158,14 @@ class Finding(NamedTuple):
 def compare(old: ActorSchema, new: ActorSchema) -> list[Finding]:
     """Return the changes that concern values which were stored as ``old`` and are read as ``new``.
 
-    A raised version leaves errors to ``upgrade_state``, except for reminders, which that does not see.
+    A raised version leaves errors to the upgrade steps, except for reminders, which those do not see.
     """
     found: list[Finding] = []
     if old["version"] > new["version"]:
         found.append(Finding("newer", "state", f"each actor that was saved with version {old['version']} fails"))
     else:
         found += state_changes(old, new)
-        lacks_hook = "hook" in new  # the key exists only as "hook": false
-        if old["version"] < new["version"] and lacks_hook:
-            found = [one._replace(rule="hook", is_alike=False) if one.verdict is _ERROR else one for one in found]
-        elif old["version"] < new["version"]:
+        if old["version"] < new["version"]:
             found = [one._replace(rule="trusted", is_alike=False) for one in found if one.verdict is _ERROR]
     for method, parameters in sorted(old["methods"].items()):
         if method in new["methods"]:
@@ -348,6 +336,13 @@ class _Change(NamedTuple):
     field: dict[str, Any]
 
 
+def _rename(rule: str, lost: _Change, gained: _Change) -> Finding:
+    target = f"{gained.owner}.{gained.name}"
+    example = f"its stored values would be hidden, and {target} would be the default"
+    is_alike = lost.owner == gained.owner and lost.field["type"] == gained.field["type"] and "number" not in lost.field
+    return Finding(rule, f"{lost.owner}.{lost.name}", example, target=target, is_alike=is_alike)
+
+
 class _Comparison:
     """Walks two schemas in step. Each pair of classes is visited once, which ends the walk of a recursive type."""
 
@@ -388,11 +383,14 @@ class _Comparison:
     def _trial(self, old: _Type, new: _Type, *, tagged: bool = False) -> list[Finding]:
         trial = _Comparison(self._old, self._new)
         trial._seen = set(self._seen)
-        return [one for one in (*trial._pair(old, new, "", tagged=tagged), *trial.renames()) if one.rule != "widened"]
+        return [
+            one for one in (*trial._pair(old, new, "", tagged=tagged), *trial.likely_renames()) if one.rule != "widened"
+        ]
 
     def _rival(self, old: _Type, own: _Type, other: _Type, is_first: bool, path: str) -> Iterator[Finding]:
         """Check whether another member of a union takes the untagged values that are meant for ``own``."""
-        if old.kind == own.kind == other.kind and old.kind in ("dataclass", "NamedTuple"):
+        are_classes = old.kind == own.kind == other.kind and old.kind in ("dataclass", "NamedTuple")
+        if are_classes:
             if not _fits(old, other):
                 return
             is_named = own.name == old.name and _fits(old, own)
@@ -408,7 +406,7 @@ class _Comparison:
             findings = self._trial(old, other)
             if all(one.verdict is not _ERROR for one in findings):
                 return
-        yield Finding("union", path, f"a stored {old.name} would be read as {other.name}")
+        yield Finding("union", path, f"a stored {old.name} would be read as {other.name}", needs_name=are_classes)
 
     def _pair(self, old: _Type, new: _Type, path: str, *, tagged: bool) -> Iterator[Finding]:
         if isinstance(old.body, dict) and "kind" in old.body:
@@ -426,7 +424,7 @@ class _Comparison:
         elif old.kind in _OBJECTS:
             yield from self._object(old, new, path, tagged=tagged)
         elif (old.kind, new.kind) in _WIDER:
-            yield _retyped(old, new, path)._replace(rule="widened", wider=new.kind)
+            yield _retyped(old, new, path)._replace(rule="widened")
         elif old.kind != new.kind:
             is_json = old.kind in ("None", "bool", "int", "float", "str")
             if not (is_json and new.kind == "Any"):
@@ -563,24 +561,32 @@ class _Comparison:
                     yield from _proto_field(old, new, name, place)
 
     def renames(self) -> Iterator[Finding]:
-        """Match the fields that the walk has found removed with those that it has found added."""
+        """Match the fields that the walk has found removed with those that it has found added.
+
+        A field without a likely successor matches any that its class has gained, since its type may have changed too.
+        """
         for lost in self._lost:
-            for gained in self._gained:
-                rule = "renamed"
-                if lost.owner != gained.owner:
-                    is_match = lost.name == gained.name and self._could_hold(lost, gained)
-                elif "number" in lost.field:
-                    rule, is_match = "renamed-proto", lost.field["number"] == gained.field["number"]
-                else:
-                    is_match = self._could_hold(lost, gained)
-                if is_match:
-                    target = f"{gained.owner}.{gained.name}"
-                    example = f"its stored values would be hidden, and {target} would be the default"
-                    is_alike = (
-                        rule == "renamed" and lost.owner == gained.owner and lost.field["type"] == gained.field["type"]
-                    )
-                    yield Finding(rule, f"{lost.owner}.{lost.name}", example, target=target, is_alike=is_alike)
-                    break
+            siblings = (_rename("renamed", lost, gained) for gained in self._gained if gained.owner == lost.owner)
+            found = self._likely_rename(lost) or next(siblings, None)
+            if found is not None:
+                yield found
+
+    def likely_renames(self) -> Iterator[Finding]:
+        """Match only the fields whose types, or protobuf numbers, agree."""
+        return filter(None, map(self._likely_rename, self._lost))
+
+    def _likely_rename(self, lost: _Change) -> Finding | None:
+        for gained in self._gained:
+            rule = "renamed"
+            if lost.owner != gained.owner:
+                is_match = lost.name == gained.name and self._could_hold(lost, gained)
+            elif "number" in lost.field:
+                rule, is_match = "renamed-proto", lost.field["number"] == gained.field["number"]
+            else:
+                is_match = self._could_hold(lost, gained)
+            if is_match:
+                return _rename(rule, lost, gained)
+        return None
 
     def _could_hold(self, lost: _Change, gained: _Change) -> bool:
         olds, news = _contents(lost.field["type"], self._old), _contents(gained.field["type"], self._new)
