@@ -191,9 +191,11 @@ def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
         pem = _read(config.ca, "ca", seen)
         roots = Roots(pem, _name(config.ca))
         if contains_der(pem):
-            _log.warning("the ca %s holds a CRL or certificate in DER, which is ignored: convert it to PEM", roots.name)
+            raise ConfigurationError(f"the ca {roots.name} holds a CRL or certificate in DER: convert it to PEM")
         if contains_unread_crl(pem):
-            _log.warning("the ca %s holds a CRL that is ignored: write it as PEM in ASCII, without quotes", roots.name)
+            raise ConfigurationError(
+                f"the ca {roots.name} holds a CRL that cannot be read: write it as PEM in ASCII, without quotes"
+            )
         return roots
     if file := os.environ.get(_ROOTS):
         try:

@@ -2,7 +2,7 @@
 
 import ssl
 from base64 import b64decode
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import anyio
 import pytest
@@ -139,27 +139,51 @@ async def test_certificate_that_starts_in_the_year_1_loads(site):
         await call(target, site.for_client(pair))
 
 
-def test_crl_in_der_is_logged(site, caplog):
-    crl = site.authority.revoke(site.client)
-    Server([], tls=site.for_mtls(ca="# Zürich 0ä\n".encode() + site.authority.pem + crl))
-    assert "DER" not in caplog.text
-    Server([], tls=site.for_mtls(ca=site.authority.pem + b64decode(crl.split(b"-----")[2])))
-    assert "in DER, which is ignored" in caplog.text
+def in_der(crl):
+    return b64decode(crl.split(b"-----")[2])
 
 
 @pytest.mark.parametrize(
-    ("written", "is_logged"),
+    "written",
     [
-        pytest.param(lambda crl: crl.decode().encode("utf-16-le"), True, id="UTF-16"),
-        pytest.param(lambda crl: crl.decode().encode("utf-16"), True, id="UTF-16 with BOM"),
-        pytest.param(lambda crl: b'"' + crl.replace(b"\n", rb"\n") + b'"\n', True, id="quoted"),
-        pytest.param(lambda crl: b"# " + crl.replace(b"\n", b"\n# "), False, id="commented out"),
-        pytest.param(lambda crl: b"The X509 CRL of May\n" + crl, False, id="with a title"),
+        pytest.param(in_der, id="DER"),
+        pytest.param(lambda crl: crl.decode().encode("utf-16-le"), id="UTF-16"),
+        pytest.param(lambda crl: crl.decode().encode("utf-16"), id="UTF-16 with BOM"),
+        pytest.param(lambda crl: b'"' + crl.replace(b"\n", rb"\n") + b'"\n', id="quoted"),
     ],
 )
-def test_appended_crl_that_is_not_loaded_is_logged(site, caplog, written, is_logged):
-    Server([], tls=site.for_mtls(ca=site.authority.pem + written(site.authority.revoke(site.client))))
-    assert ("CRL that is ignored" in caplog.text) == is_logged
+def test_crl_that_cannot_be_read_is_refused(site, written):
+    ca = site.authority.pem + written(site.authority.revoke(site.client))
+    with pytest.raises(ConfigurationError, match="holds a CRL"):
+        Server([], tls=site.for_mtls(ca=ca))
+    with pytest.raises(ConfigurationError, match="holds a CRL"):
+        Channel("localhost:1", tls=TlsConfig(ca=ca))
+
+
+@pytest.mark.parametrize(
+    ("written", "is_revoked"),
+    [
+        pytest.param(lambda crl: b"# " + crl.replace(b"\n", b"\n# "), False, id="commented out"),
+        pytest.param(lambda crl: "The X509 CRL of Zürich 0ä\n".encode() + crl, True, id="with a title"),
+    ],
+)
+async def test_text_around_a_crl_is_accepted(site, written, is_revoked):
+    ca = site.authority.pem + written(site.authority.revoke(site.client))
+    async with serving(site.for_mtls(ca=ca)) as (_, target):
+        with pytest.raises(RpcError) if is_revoked else nullcontext():
+            await call(target, site.with_certificate())
+
+
+async def test_reload_with_an_unreadable_crl_keeps_the_old_list(site, tmp_path):
+    ca, crl = tmp_path / "trusted.pem", site.authority.revoke(site.client)
+    ca.write_bytes(site.authority.pem + crl)
+    async with serving(site.for_mtls(ca=ca)) as (server, target):
+        ca.write_bytes(site.authority.pem + in_der(crl))
+        with pytest.raises(ConfigurationError, match="in DER"):
+            server.tls.reload()
+        await call(target, site.for_client(site.authority.issue()))
+        with pytest.raises(RpcError):
+            await call(target, site.with_certificate())
 
 
 def test_expired_intermediate_is_logged_unless_it_is_redundant(site, caplog):
