@@ -36,8 +36,8 @@ Requests from other origins
 
   A rejected upload gets 403. A rejected REST request gets 415. Both messages name ``cors_origins``.
 
-Without ``allowed_hosts``, a plaintext server without interceptors warns once if a page of its own origin calls it by a
-DNS name.
+Without ``allowed_hosts``, a plaintext server without interceptors rejects a page on its own machine that calls it by a
+DNS name (see ``hosts.py``).
 """
 
 from __future__ import annotations

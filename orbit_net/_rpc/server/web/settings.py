@@ -76,7 +76,7 @@ class WebSettings:
             newer than the server.
         allowed_hosts: The names that the ``Host`` header may have, such as ``shop.example``, ``*.shop.example`` or
             ``*``. Others get 403, which prevents DNS rebinding. IP addresses and ``localhost`` always pass. By default
-            all names do.
+            all names do, except from a page on the machine of a plaintext server without interceptors.
 
     Raises:
         ConfigurationError: A value is invalid.

@@ -24,10 +24,16 @@ async def test_each_request_of_a_connection_is_checked():
                     assert (await client.post("Write", headers={**JSON, "host": host})).status == status
 
 
-async def test_without_a_list_only_a_page_with_a_dns_name_causes_a_warning(caplog):
+async def test_without_a_list_a_local_page_with_a_dns_name_is_rejected_every_time():
     async with web_client("http1") as client:
         assert (await client.post("Write")).status == 200
-        for host, warnings in [("localhost:1", 0), ("a.example", 1), ("b.example", 1)]:
+        for host, status in [("localhost:1", 200), ("a.example", 403), ("127.0.0.1:1", 200), ("a.example", 403)]:
             headers = {**JSON, "host": host, "origin": f"http://{host}"}
-            assert (await client.post("Write", headers=headers)).status == 200
-            assert caplog.text.count("DNS rebinding") == warnings
+            assert (await client.post("Write", headers=headers)).status == status
+
+
+async def test_without_a_list_a_local_proxy_and_a_program_may_use_a_dns_name():
+    proxied = {"origin": "http://a.example", "x-forwarded-for": "192.0.2.7"}
+    async with web_client("http1") as client:
+        for headers in (proxied, {}):
+            assert (await client.post("Write", headers={**JSON, "host": "a.example", **headers})).status == 200
