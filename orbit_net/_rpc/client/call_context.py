@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
+from orbit_net._rpc.client.call_credentials import offer_credentials
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
 from orbit_net._rpc.client.interceptors import chain_of
 from orbit_net._rpc.codec.codec import Codec, content_type_of
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
     from typing import Any
 
+    from orbit_net._rpc.client.call_credentials import CredentialsInterceptor
     from orbit_net._rpc.client.config.method_table import MethodTable
     from orbit_net._rpc.client.retry.budget import ChannelRetries
     from orbit_net._rpc.client.settings import ChannelSettings
@@ -38,6 +41,7 @@ class CallContext:
         secure: Whether the channel uses TLS.
         target: The target reported to observers; None if the calls are not observed.
         size_setting: The user's name for both message size limits, if ``settings`` was derived from other settings.
+        credentials: Those of the channel's interceptors that only add credentials.
     """
 
     transport: ClientTransport
@@ -52,6 +56,7 @@ class CallContext:
     secure: bool
     target: str | None
     size_setting: str | None = None
+    credentials: tuple[CredentialsInterceptor, ...] = ()
 
     @property
     def events(self) -> GrpclibEvents:
@@ -67,7 +72,8 @@ class CallContext:
     def aside(self, transport: ClientTransport) -> CallContext:
         """Return a context for internal calls, such as health checks, on the subchannel ``transport``.
 
-        They always use protobuf, and bypass interceptors, listeners, observers and the service config.
+        They always use protobuf, and bypass listeners, observers, the service config, and all interceptors but the
+        channel's credentials (gRFC A17).
         """
         codec = Codec()
         content_type = content_type_of(codec)
@@ -76,7 +82,7 @@ class CallContext:
             transport=transport,
             methods=self.methods.bare(content_type),
             codec=codec,
-            chain=None,
+            chain=chain_of([partial(offer_credentials, self.credentials)]) if self.credentials else None,
             hooks=CallHooks(GrpclibEvents(content_type)),
             target=None,
         )

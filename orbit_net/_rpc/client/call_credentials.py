@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from contextlib import suppress
 from dataclasses import dataclass
 from inspect import isawaitable, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.threads import run_provider
@@ -16,7 +19,7 @@ from orbit_net.errors import ConfigurationError, MetadataError, RpcError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.http2.metadata import MetadataLike
@@ -34,6 +37,8 @@ _SERVER_ONLY: Final = frozenset(
     }
 )
 """Statuses that only a server may return. From a provider of credentials they become INTERNAL (gRFC A54)."""
+_OFFER_TIMEOUT: Final = 10.0
+"""Seconds that a watch waits for a provider, which may itself be waiting for a healthy server of the same channel."""
 
 
 def provider_failure(error: Exception, provider: str) -> RpcError:
@@ -58,8 +63,35 @@ class AuthContext:
     service_url: str
 
 
+class CredentialsInterceptor(ABC):
+    """A client interceptor that only adds credentials. Unlike others, it also runs for health and load watches."""
+
+    _side = "client"
+
+    @abstractmethod
+    async def __call__(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
+        """Add the credentials to ``call``, then run the next interceptor."""
+
+
+async def offer_credentials(
+    credentials: Sequence[CredentialsInterceptor],
+    call: OutgoingCall,
+    proceed: Callable[[OutgoingCall], Awaitable[None]],
+    /,
+) -> None:
+    """Continue an internal call with those credentials that are available. Its server may need none."""
+    for add in credentials:
+        with suppress(RpcError), anyio.move_on_after(_OFFER_TIMEOUT):
+            await add(call, _stop)
+    await proceed(call)
+
+
+async def _stop(_: OutgoingCall) -> None:
+    """End a chain of interceptors without sending the call."""
+
+
 @set_module("orbit_net.client")
-class CallCredentials:
+class CallCredentials(CredentialsInterceptor):
     """Per-call credentials: adds the metadata from a ``provider`` function, such as a token, to each call.
 
     Pass it as a call's ``credentials`` or among a channel's interceptors.
@@ -73,8 +105,6 @@ class CallCredentials:
             threads as anyio's default limiter allows, but takes none of that limiter's tokens.
         allow_plaintext: Also send the metadata without TLS. By default such a call fails with UNAUTHENTICATED.
     """
-
-    _side = "client"
 
     def __init__(
         self,

@@ -22,6 +22,7 @@ from orbit_net._rpc.client.balancer.plan import Plan, connection_limit
 from orbit_net._rpc.client.betterproto_forks import warn_of_forks
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.call_context import CallContext
+from orbit_net._rpc.client.call_credentials import CredentialsInterceptor
 from orbit_net._rpc.client.config.method_table import MethodTable
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.client.connectivity import Changes, Connectivity
@@ -347,6 +348,7 @@ class Channel(compat.CallMaker, Openable):
             codec=codec,
             settings=self.settings,
             chain=chain_of(interceptors),
+            credentials=tuple(each for each in interceptors if isinstance(each, CredentialsInterceptor)),
             hooks=CallHooks(events),
             timers=self.timers,
             retries=self.retries,

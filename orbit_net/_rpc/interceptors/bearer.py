@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
-from orbit_net._rpc.client.call_credentials import provider_failure
+from orbit_net._rpc.client.call_credentials import CredentialsInterceptor, provider_failure
 from orbit_net._rpc.http2.metadata import line_end_hint
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
@@ -22,7 +22,7 @@ is_token = re.compile(r"[!-~]+").fullmatch
 
 
 @set_module("orbit_net.interceptors")
-class BearerToken:
+class BearerToken(CredentialsInterceptor):
     """A client interceptor that adds a bearer token to each call without ``authorization`` metadata.
 
     ``token`` is the token, or an async function that returns it. The function is called for each call, so it should
@@ -30,8 +30,6 @@ class BearerToken:
     Without TLS, the call fails with UNAUTHENTICATED before anything is sent, unless ``allow_plaintext``. The token
     never appears in errors or logs, and is never indexed by HPACK (RFC 7541 §7.1.3).
     """
-
-    _side = "client"
 
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
         if isinstance(token, str) and not is_token(token):

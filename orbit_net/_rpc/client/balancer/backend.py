@@ -61,6 +61,7 @@ class Backend:
         "scope",
         "state",
         "subchannel",
+        "watch_failure",
     )
 
     def __init__(
@@ -78,6 +79,8 @@ class Backend:
         self.name = endpoint.name
         self.state = Connectivity.IDLE
         self.healthy: bool | None = True
+        self.watch_failure: str | None = None
+        """Why the health watch has failed, if that is what makes the backend unhealthy."""
         self.ejected = False
         self.record: Record | None = None
         self.metrics: WeightedRoundRobin | None = None
@@ -112,6 +115,8 @@ class Backend:
         """The reason why the backend cannot be picked."""
         if self.subchannel.last_error is not None:
             return str(self.subchannel.last_error)
+        if self.healthy is False and self.watch_failure is not None:
+            return f"the health watch of {self.name} failed: {self.watch_failure}"
         if self.healthy is False:
             return f"{self.name} reports that it is not serving"
         return f"{self.name} is ejected" if self.ejected else f"{self.name} is {self.state.value}"
@@ -124,8 +129,9 @@ class Backend:
         """Handle a state change of the subchannel."""
         self._on_connection(self)
 
-    def update_health(self, healthy: bool | None) -> None:
-        """Record the result of the health check."""
+    def update_health(self, healthy: bool | None, failure: str | None = None) -> None:
+        """Record the result of the health check, or the failure of its stream."""
+        self.watch_failure = failure
         self.healthy = healthy
         self.update_state()
 

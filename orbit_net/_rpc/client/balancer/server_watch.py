@@ -37,6 +37,9 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.call_context import CallContext
     from orbit_net._rpc.client.transport import ClientTransport
 
+    OnHealth = Callable[[bool | None, str | None], None]
+    """Takes a backend's health, None while that is unknown, and the failure of its watch, if any."""
+
 
 _log = logging.getLogger("orbit_net.client")
 
@@ -89,9 +92,9 @@ class ServerWatch:
         inherited_deadline.set(None)  # the connection may have been triggered by a handler's call
         context, backoff, random = self._context_for(backend.subchannel), self._backoff, self._random
 
-        def on_health(healthy: bool | None) -> None:
+        def on_health(healthy: bool | None, failure: str | None) -> None:
             if backend.scope is scope:  # a replaced stream may see its failure before its cancellation
-                backend.update_health(healthy)
+                backend.update_health(healthy, failure)
 
         with scope:
             async with anyio.create_task_group() as tasks:
@@ -105,7 +108,7 @@ class ServerWatch:
 async def _watch_health(
     context: CallContext,
     service: str,
-    on_health: Callable[[bool | None], None],
+    on_health: OnHealth,
     backoff: BackoffPolicy,
     random: Random,
 ) -> None:
@@ -116,12 +119,12 @@ async def _watch_health(
     """
 
     def on_response(response: HealthCheckResponse) -> None:
-        on_health(response.status == HealthCheckResponseServingStatus.SERVING)
+        on_health(response.status == HealthCheckResponseServingStatus.SERVING, None)
 
     request = HealthCheckRequest(service=service)
     if await _watch(context, _HEALTH, request, HealthCheckResponse, on_response, on_health, backoff, random):
         _log.warning("%r has no health service; treating it as healthy", context.transport)
-        on_health(True)
+        on_health(True, None)
 
 
 async def _watch_load(
@@ -133,7 +136,7 @@ async def _watch_load(
 ) -> None:
     """Pass on the load reports that a server sends every ``period`` seconds. Returns if it has no ORCA service."""
     request = OrcaLoadReportRequest(report_interval=timedelta(seconds=period))
-    if await _watch(context, _LOAD, request, OrcaLoadReport, on_report, lambda _: None, backoff, random):
+    if await _watch(context, _LOAD, request, OrcaLoadReport, on_report, lambda *_: None, backoff, random):
         _log.warning("%r does not send ORCA load reports", context.transport)
 
 
@@ -143,7 +146,7 @@ async def _watch(
     request: Any,
     reply_type: type[Any],
     on_response: Callable[[Any], None],
-    on_health: Callable[[bool | None], None],
+    on_health: OnHealth,
     backoff: BackoffPolicy,
     random: Random,
 ) -> bool:
@@ -177,9 +180,9 @@ async def _watch(
         else:
             failures += 1
             retry_at = began + backoff.delay(failures, random)
-        on_health(None if responded and retry_at <= anyio.current_time() else False)
+        on_health(None if responded and retry_at <= anyio.current_time() else False, str(reason))
         await anyio.sleep_until(retry_at)
-        on_health(None)
+        on_health(None, None)
 
 
 def _call(context: CallContext, path: str, request_type: type[Any], reply_type: type[Any]) -> ClientStream[Any, Any]:
