@@ -9,7 +9,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net._transports.common.auth.client_gate import ClientGate, proven_member, warn_of_trusted_loopback
-from orbit_net._transports.common.auth.cluster_security import authenticates_nodes
+from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
 from orbit_net._transports.common.auth.member_gate import MemberGate
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import Server
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from orbit_net._node.topology import Topology
     from orbit_net.interceptor import Interceptor
+    from orbit_net.net import TlsConfig
     from orbit_net.security import ClusterSecurity
     from orbit_net.server import ServerStream
 
@@ -46,9 +47,15 @@ class NodeServer(Server):
                 "authenticate= needs security=, by which the node recognizes itself and its peers: pass "
                 "ClusterSecurity(secret=ClusterSecret(...)), or one with certificates"
             )
+        check_uses_ca(security)
         gates = [] if security is None else [_client_gate(topology, security, authenticate)]
         super().__init__(services, tls=None if security is None else security.tls, interceptors=gates)
         self._step_aside = step_aside
+        self._security = security
+
+    def _cluster_tls(self) -> list[TlsConfig]:
+        tls = None if self._security is None else self._security.tls
+        return [] if tls is None else [tls]
 
     async def drain(self, grace: float | timedelta = GRACE) -> None:
         """Hand over the Raft leadership, and then drain as any server does."""

@@ -10,6 +10,7 @@ These are errors:
 - ``ORBIT_NET_SECURITY_CLIENT_VERIFICATION=required``, if ``orbit-net serve`` runs a plain server without TLS.
 - A protection in ``[security]``, if the application of ``orbit-net serve`` builds its node without security or without
   the demanded TLS.
+- A ``ca`` without ``client_verification``, unless the node has another means to authenticate its peers.
 
 These get a warning:
 
@@ -20,7 +21,6 @@ These get a warning:
 - ``authenticate`` with loopback in ``trusted``.
 - A placeholder such as ``${SECRET}`` in ``secrets``, or a ``[security]`` with only ``secrets = []``.
 - ``minimum_version`` or ``directory.private_key``, without a certificate.
-- A server's ``ca`` without ``client_verification``, which can be ``"none"`` if the ``ca`` is only for channels.
 - ``ClusterSecurity.tls`` of a service whose server has no ``tls=``.
 - A security variable that the file or the program overrides.
 - etcd's credentials without etcd, ``directory.protected`` without a key space, or access keys of ``[web]`` without
@@ -36,7 +36,6 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._actors.node.configuration.keys import KEYS
 from orbit_net._actors.node.configuration.sources import DEFAULT
 from orbit_net._rpc.transport.security.credentials import own_names
-from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
 from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._transports.common.auth.cluster_security import (
     authenticates_nodes,
@@ -115,12 +114,8 @@ def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[st
 
 
 def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
-    tls = security.tls
-    if not authenticates_nodes(security):
-        if tls is not None and tls.ca is not None and tls.client_verification is UNSTATED_NONE:
-            yield "security.ca verifies no client, so anyone is admitted: set security.client_verification"
-        if security.allow is not None:
-            yield "ClusterSecurity.allow has no effect: no peer can authenticate as a node"
+    if security.allow is not None and not authenticates_nodes(security):
+        yield "ClusterSecurity.allow has no effect: no peer can authenticate as a node"
     if security.identify is not None and security.trusted:
         yield "security.trusted admits no node, because ClusterSecurity.identify alone decides"
     has_local_proxy = config.web is not None and includes_loopback(config.web.trusted_proxies)

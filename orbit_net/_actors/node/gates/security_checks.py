@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._actors.node.configuration.unused import unused_settings, warn
 from orbit_net._actors.node.gates.proven_members import ProvenMembers
 from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
-from orbit_net._transports.common.auth.cluster_security import authenticates_nodes
+from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services:
     """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out."""
     config = parts.config
     security = config.security
+    check_uses_ca(security)
     if config.directory.kind == "raft" and security and not (security.trust_loopback or authenticates_nodes(security)):
         raise ConfigurationError(
             "security.trust_loopback is false, so the node must authenticate to its own key space: "

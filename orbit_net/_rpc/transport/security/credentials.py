@@ -481,7 +481,7 @@ class Credentials:
         elif self._context.verify_mode == ssl.CERT_NONE:
             with suppress(NotImplementedError):  # truststore's context
                 if 0 < self._context.cert_store_stats()["x509"] <= _MAX_OWN_CAS:
-                    return "set the SSLContext's verify_mode to ssl.CERT_REQUIRED"
+                    return "set the SSLContext's verify_mode to ssl.CERT_REQUIRED, or load no CA into it"
         return None
 
     def _offer(self, alpn: tuple[str, ...]) -> None:

@@ -102,7 +102,7 @@ class TlsConfig:
             thread, at first and at each poll; ``reload()``, and a constructor outside an event loop, call it directly.
             If a poll fails, a warning is logged and the old certificates stay in use.
         client_verification: For servers. ``"none"`` requests no client certificate, ``"optional"`` verifies one if it
-            is sent, and ``"required"`` rejects clients without one. A server with ``ca`` warns unless this is given.
+            is sent, and ``"required"`` rejects clients without one. A server with ``ca`` must be given one of them.
         server_name: For channels. Replaces the target's host for SNI, certificate verification and ``:authority``. A
             port or trailing dot applies only to ``:authority``.
         minimum_version: ``"1.2"``, the lowest that HTTP/2 allows (RFC 9113 §9.2), or ``"1.3"``.

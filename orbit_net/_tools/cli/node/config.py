@@ -18,6 +18,7 @@ from orbit_net._actors.node.configuration.sources import FILE_VARIABLE, Setting,
 from orbit_net._actors.node.configuration.unused import unused_keys, unused_settings
 from orbit_net._base.switches import check_load_control
 from orbit_net._tools.cli.parameters import Json
+from orbit_net._transports.common.auth.cluster_security import check_uses_ca
 from orbit_net.errors import ConfigurationError
 from orbit_net.net import Credentials
 from orbit_net.node import ConfigIssue, ConfigValidationError, NodeConfig
@@ -51,6 +52,7 @@ def check(file: File, *, json: Json = False) -> int:
         issues = (*settings.mistakes, *_unreadable(settings), *_invalid_switches())
         config = NodeConfig.of(replace(settings, mistakes=issues))
         _check_certificates(config)
+        _check_ca(config)
     except ConfigValidationError as error:
         if not json:
             raise
@@ -61,6 +63,13 @@ def check(file: File, *, json: Json = False) -> int:
         print(f"warning: {text}", file=sys.stderr)
     print(json_format.dumps({"valid": True, "mistakes": []}, indent=2) if json else f"{file}: valid")
     return 0
+
+
+def _check_ca(config: NodeConfig) -> None:
+    try:
+        check_uses_ca(config.security)
+    except ConfigurationError as error:
+        raise ConfigValidationError([ConfigIssue("security.ca", str(error))]) from None
 
 
 def _invalid_switches() -> Iterator[ConfigIssue]:

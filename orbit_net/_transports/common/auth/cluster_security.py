@@ -49,6 +49,7 @@ from orbit_net._rpc.client.connection import DialedConnection
 from orbit_net._rpc.client.response import outcome_of
 from orbit_net._rpc.http2 import HeaderTemplate
 from orbit_net._rpc.server.node_tokens import HANDSHAKE
+from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
 from orbit_net._rpc.transport.sockets.loss import attribute_of
 from orbit_net._transports.common.auth.cluster_secret import ClusterSecret, SecretMismatch
 from orbit_net._transports.common.auth.membership_service import NONCE, MembershipService
@@ -228,6 +229,17 @@ def authenticates_nodes(security: ClusterSecurity) -> bool:
     """Return whether a caller has any means to authenticate as a node."""
     requests_certificates = security.tls is not None and security.tls.client_verification != "none"
     return bool(requests_certificates or security.secret or security.identify or security.trusted)
+
+
+def check_uses_ca(security: ClusterSecurity | None) -> None:
+    """Raise :class:`ConfigurationError` if a node's ``ca`` is its only sign of authentication, and checks no client."""
+    if security is None or security.tls is None or authenticates_nodes(security):
+        return
+    if security.tls.ca is not None and security.tls.client_verification is UNSTATED_NONE:
+        raise ConfigurationError(
+            'security.ca verifies no client, so anyone would be admitted: set client_verification to "required", '
+            'or to "none" if the ca is meant only for the calls that the node makes'
+        )
 
 
 def includes_loopback(networks: Iterable[Network | str]) -> bool:
