@@ -25,6 +25,7 @@ from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.topology import read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
+from orbit_net._transports.common.auth.exposure import require_loopback
 from orbit_net._transports.health import OrbitHealthService
 from orbit_net._transports.transactions.claims.client import ClaimClient, channels_for
 from orbit_net._transports.transactions.claims.service import ClaimService
@@ -84,6 +85,7 @@ class EmbeddedNode(Openable):
             unless ``authenticate`` or ``security.authorize`` decides. Your own services are not guarded.
         authenticate: An interceptor such as ``BearerAuthentication``, also for your own services. Health checks and the
             peers' calls of the transports skip it. It needs ``security``.
+        insecure: Lets a node without ``security`` listen beyond loopback, where any host can then act as a node.
         listen: Where to listen, if not on the node's address in ``peers``.
         replaces: The ID from the error about a new or older folder, or several with commas. It accepts the loss of what
             that folder lacks, and has no effect on a later loss.
@@ -108,10 +110,12 @@ class EmbeddedNode(Openable):
         invoke: Callable[[InvocationRequestProto], Awaitable[str] | str] | None = None,
         security: ClusterSecurity | None = None,
         authenticate: Interceptor[ServerStream[Any, Any]] | None = None,
+        insecure: bool = False,
         listen: str | None = None,
         replaces: str | None = None,
     ) -> None:
         instance("security", security, ClusterSecurity)
+        instance("insecure", insecure, bool, optional=False)
         instance("listen", listen, str)
         instance("replaces", replaces, str)
         has_raft = state_machine is not None
@@ -123,6 +127,7 @@ class EmbeddedNode(Openable):
         self._folder = storage if isinstance(storage, DataFolder) else None
         self._has_shared_log = shared_log is not None
         self._listen = listen or peers[name]
+        self._needs_loopback = security is None and not insecure
         self._client = ClaimClient(topology, channels_for(topology.own, security))
         self._tasks = TaskOwner("a node")
         self._is_interrupted = False
@@ -228,6 +233,9 @@ class EmbeddedNode(Openable):
         return self
 
     async def _open_parts(self) -> None:
+        if self._needs_loopback:
+            secure = "pass security=ClusterSecurity(secret=ClusterSecret(...))"
+            await require_loopback(self._listen, secure=secure, declare="pass insecure=True")
         if self._folder is not None:
             has_logs = self._transactions is not None or self._group is not None
             await run_to_completion(partial(self._folder.check, has_logs=has_logs))

@@ -18,7 +18,12 @@ from orbit_net._actors.node.configuration.config import NodeConfig
 from orbit_net._actors.node.directories import PeerDirectory
 from orbit_net._actors.node.features.transactions import TransactionFeature
 from orbit_net._actors.node.gates.join_gate import JoinGate
-from orbit_net._actors.node.gates.security_checks import check_security, gate_of_node, warn_if_unprotected
+from orbit_net._actors.node.gates.security_checks import (
+    check_exposure,
+    check_security,
+    gate_of_node,
+    warn_if_unprotected,
+)
 from orbit_net._actors.node.operator_service import OperatorService
 from orbit_net._actors.node.parts import info_of, new_parts, server_settings
 from orbit_net._actors.node.reach.monitor import ReachMonitor
@@ -268,6 +273,7 @@ class OrbitNode(Openable):
         check_security(
             self._parts, authenticates=self._authenticate is not None, unguarded_services=self._unguarded_services
         )
+        await check_exposure(self.config)
         if self.config.folder is not None:
             await run_to_completion(check_folder, Path(self.config.folder), NODE)
         self._links.open()

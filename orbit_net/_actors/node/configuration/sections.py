@@ -111,6 +111,9 @@ class NodeSettings(_Section):
     )
     raft: bool = key(Flag(), "run Raft with the peers even if the directory does not need it", default=False)
     tags: Mapping[str, str] = key(Table(Text()), "labels used for load balancing and actor placement", factory=dict)
+    insecure: bool = key(
+        Flag(), "listen beyond loopback without `[security]`, where any host can then act as a node", default=False
+    )
 
     def __post_init__(self) -> None:
         _Section.__post_init__(self)

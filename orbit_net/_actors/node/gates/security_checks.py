@@ -9,9 +9,11 @@ from orbit_net._actors.node.configuration.unused import unused_settings, warn
 from orbit_net._actors.node.gates.proven_members import ProvenMembers
 from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
 from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
+from orbit_net._transports.common.auth.exposure import require_loopback
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from orbit_net._actors.node.configuration.config import NodeConfig
     from orbit_net._actors.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
     from orbit_net.server import ServerStream
@@ -47,6 +49,16 @@ def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services:
         warn([f"authorize is not called for your own services ({names}): pass authenticate= or interceptors="])
     if authenticates:
         warn_of_trusted_loopback(security)
+
+
+async def check_exposure(config: NodeConfig) -> None:
+    """Raise :class:`ConfigurationError` if a node would serve other machines without security, and not by choice."""
+    if config.security is None and not config.node.insecure:
+        await require_loopback(
+            config.listen,
+            secure="set security.secrets or $ORBIT_NET_SECURITY_SECRETS",
+            declare="set node.insecure or $ORBIT_NET_NODE_INSECURE to true",
+        )
 
 
 def warn_if_unprotected(parts: NodeParts) -> None:

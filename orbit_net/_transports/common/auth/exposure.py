@@ -1,0 +1,35 @@
+"""The rule that a node without security listens only on loopback, unless it is declared insecure."""
+
+from __future__ import annotations
+
+import socket
+
+import anyio
+
+from orbit_net._rpc.transport.sockets.address import TcpAddress, is_loopback, parse_address
+from orbit_net.errors import ConfigurationError
+
+
+async def require_loopback(listen: str, *, secure: str, declare: str) -> None:
+    """Raise :class:`ConfigurationError` if other machines could connect to the address ``listen``.
+
+    ``secure`` and ``declare`` are the two remedies, in the terms of the node's own settings.
+    """
+    address = parse_address(listen)
+    if isinstance(address, TcpAddress) and not await _is_local(address):
+        raise ConfigurationError(
+            f"a node without security does not listen on {listen}, where any host could act as a node and change its "
+            f"data: {secure}. On a network that only trusted hosts can reach, you may instead {declare}"
+        )
+
+
+async def _is_local(address: TcpAddress) -> bool:
+    if address.literal or address.host == "*":
+        return is_loopback(address.host)
+    if address.host == "localhost":
+        return True
+    try:
+        found = await anyio.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):  # it may resolve to any address a moment later
+        return False
+    return all(is_loopback(str(entry[4][0])) for entry in found)
