@@ -11,6 +11,7 @@ from orbit_net._actors.node.peer_probe import PROGRESS_ONLY
 from orbit_net._actors.node.report import progress_of, report_of
 from orbit_net._actors.node.schemas import refresh_schemas
 from orbit_net._actors.node.shutdown import drain_warnings
+from orbit_net._transports.common.auth.cluster_security import trusts_loopback
 from orbit_net._transports.common.auth.member_gate import check_authorized, is_member, operator_requirement
 from orbit_net._transports.common.auth.member_gate import is_local as _is_local
 from orbit_net.proto.orbit.node import (
@@ -60,7 +61,7 @@ class OperatorService(OperatorServiceBase):
         self.exposed = _EXPOSED if security is None else None
         """The server's warning if unauthenticated peers can reach this service."""
         self._cluster_tls = security and security.tls
-        self._trusts_loopback = security is None or security.trust_loopback
+        self._trusts_loopback = trusts_loopback(security)
         self._parts = parts
         self._readiness = readiness
         self._links = links

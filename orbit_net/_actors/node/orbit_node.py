@@ -14,6 +14,7 @@ import anyio
 from orbit_net._actors.actor_type import is_typed
 from orbit_net._actors.hosting.actor_server import serving_node
 from orbit_net._actors.node.checks import publish_checks
+from orbit_net._actors.node.configuration.access import with_access_defaults
 from orbit_net._actors.node.configuration.config import NodeConfig
 from orbit_net._actors.node.directories import PeerDirectory
 from orbit_net._actors.node.features.transactions import TransactionFeature
@@ -129,7 +130,7 @@ class OrbitNode(Openable):
         plain("placement", placement)
         self.config = config
         self.metrics = Metrics()
-        parts = new_parts(config, self.metrics, state_machine, placement)
+        parts = new_parts(with_access_defaults(config), self.metrics, state_machine, placement)
         self._parts = parts
         self.actors: ActorNode = parts.actors
         self.directory = parts.directory
@@ -271,7 +272,10 @@ class OrbitNode(Openable):
 
     async def _open_parts(self) -> None:
         check_security(
-            self._parts, authenticates=self._authenticate is not None, unguarded_services=self._unguarded_services
+            self._parts,
+            self.config,
+            authenticates=self._authenticate is not None,
+            unguarded_services=self._unguarded_services,
         )
         await check_exposure(self.config)
         if self.config.folder is not None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.keyspace.core.errors import NOT_STARTED, STOPPED, TIMED_OUT
 from orbit_net._actors.keyspace.core.key_range import overlaps
 from orbit_net._actors.keyspace.forwarding import SENT_ON
-from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._transports.common.auth.cluster_security import trusts_loopback
 from orbit_net._transports.common.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
 from orbit_net.errors import ConfigurationError, DecodeError, InternalError, OutcomeUnknown, RaftError, StorageError
 from orbit_net.model import NodeId
@@ -44,7 +43,6 @@ class Guard:
         self.security = security = raft.recognition.security
         self._gate = MemberGate(raft.node_id, raft.recognition.lists, security)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
-        self._client_changes = LogRateLimiter(OUTAGE)
         self.protection: Protection | None = None
         """The further checks of writes, on a node with ``directory.protected``."""
         self.before_revoke: Callable[[int], None] = lambda lease: None
@@ -72,22 +70,15 @@ class Guard:
             raise self._gate.refusal(current_call().peer, reason)
 
     def check_operator(self) -> None:
-        """Check a change of the members on an embedded server, which by default accepts one from any client."""
+        """Check a change of the members on an embedded server. If it trusts loopback, ``authorize`` may admit more."""
         security = self.security
         peer = current_call().peer
-        if security is None or (security.trust_loopback and is_local(peer)):
+        if security is None or (trusts_loopback(security) and is_local(peer)):
             return
         if any(is_member(self._gate, peer, NodeId.parse(name)) for name in self._raft.recognition.members):
             return
-        if not security.trust_loopback:
+        if not trusts_loopback(security) or security.authorize is None:
             raise self._gate.refusal(peer, f"this operation requires {operator_requirement(security, peer)}")
-        if security.authorize is None:
-            _log.log(
-                self._client_changes.level(anyio.current_time()),
-                "the client %s is changing the Raft members, as any client may: "
-                "set ClusterSecurity(trust_loopback=False) to accept that only from members, or use authorize",
-                peer,
-            )
 
     def check_txn(self, request: TxnRequest) -> None:
         """Check the keys of a transaction, including those that it only compares."""

@@ -154,10 +154,11 @@ class DirectorySettings(_Section):
     rebalance: bool = key(
         Flag(), "with `raft` or `etcd`, hand durable actors to a node that joins or returns", default=True
     )
-    protected: bool = key(
+    protected: bool | None = key(
         Flag(),
-        "keep clients from writing the cluster's own keys and leases in the built-in key space; needs `[security]`",
-        default=False,
+        "keep clients from writing the cluster's own keys and leases in the built-in key space; "
+        "default: true if the node authenticates by a secret or a certificate",
+        None,
     )
     withdraw: bool = key(
         Flag(),
@@ -231,8 +232,11 @@ class SecuritySettings(_Section):
         "networks whose hosts are trusted without authentication",
         (),
     )
-    trust_loopback: bool = key(
-        Flag(), "callers on the node's machine are operators; turn it off behind a local proxy or sidecar", default=True
+    trust_loopback: bool | None = key(
+        Flag(),
+        "callers on the node's machine, or behind a proxy there, are operators; "
+        "default: false if the node authenticates by a secret or a certificate",
+        None,
     )
 
     def cluster_security(self) -> ClusterSecurity | None:
@@ -240,7 +244,7 @@ class SecuritySettings(_Section):
 
         Raises :class:`ConfigurationError` if they are invalid.
         """
-        if self == SecuritySettings():
+        if self in (SecuritySettings(), SecuritySettings(trust_loopback=True)):
             return None
         tls = None
         if self.certificate is not None or self.ca is not None or self.private_key is not None:

@@ -33,15 +33,14 @@ import logging
 import re
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._actors.node.configuration.access import has_foreign_certificate
 from orbit_net._actors.node.configuration.keys import KEYS
 from orbit_net._actors.node.configuration.sources import DEFAULT
-from orbit_net._rpc.transport.security.credentials import own_names
-from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._transports.common.auth.cluster_security import (
     authenticates_nodes,
-    certifies,
     includes_loopback,
     node_uri,
+    trusts_loopback,
 )
 
 if TYPE_CHECKING:
@@ -62,6 +61,7 @@ SECURITY_KEYS: Final = (
     *(f"web.{name}" for name in _OF_WEB),
 )
 """The keys that decide who gets access."""
+_WAIVERS: Final = (("directory.protected", False), ("security.trust_loopback", True))
 _PLACEHOLDER: Final = re.compile(r"\$\{\w+(:?[-?].*)?\}|\$\(.+\)|\$[A-Z_]+|\{\{.+\}\}|replace with .+")
 """A variable that a shell or template was meant to expand, or the manual's sample of a secret."""
 
@@ -73,8 +73,9 @@ def warn(texts: Iterable[str]) -> None:
 
 
 def changed_keys(settings: Settings) -> list[str]:
-    """Return the security keys that do not have their default value."""
-    return [name for name in SECURITY_KEYS if settings.keys[name].value != KEYS[name].default]
+    """Return the security keys that have neither their default value, nor one that only waives a protection."""
+    values = {name: settings.keys[name].value for name in SECURITY_KEYS}
+    return [name for name, value in values.items() if value != KEYS[name].default and (name, value) not in _WAIVERS]
 
 
 def unused_keys(settings: Settings) -> Iterator[str]:
@@ -119,7 +120,7 @@ def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[
     if security.identify is not None and security.trusted:
         yield "security.trusted admits no node, because ClusterSecurity.identify alone decides"
     has_local_proxy = config.web is not None and includes_loopback(config.web.trusted_proxies)
-    if has_local_proxy and security.trust_loopback and security.authorize is None:
+    if has_local_proxy and trusts_loopback(security) and security.authorize is None:
         yield (
             "web.trusted_proxies names a proxy on this machine, whose clients all count as operators: "
             "set security.trust_loopback = false"
@@ -129,10 +130,7 @@ def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[
 def _foreign_certificate(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
     """Describe a certificate that is the node's only means to authenticate, and does not name the node."""
     has_peers = config.directory.kind == "etcd" or any(name != config.node_id.key for name in config.peers)
-    if not has_peers or security.tls is None or security.secret or security.identify or security.trusted:
-        return
-    names = own_names(security.tls)
-    if names is not None and not certifies(Certificate(b"", {"subjectAltName": names}), config.node_id):
+    if has_peers and not security.trusted and has_foreign_certificate(config):
         yield (
             "security.certificate does not name this node, so its peers will reject it and cannot reach its actors: "
             f"use one with the URI {node_uri(config.node_id)}, or set security.secrets"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._actors.node.configuration.unused import unused_settings, warn
 from orbit_net._actors.node.gates.proven_members import ProvenMembers
 from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
-from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
+from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca, trusts_loopback
 from orbit_net._transports.common.auth.exposure import require_loopback
 from orbit_net.errors import ConfigurationError
 
@@ -31,17 +31,21 @@ def gate_of_node(parts: NodeParts, authenticate: Interceptor[ServerStream[Any, A
     return gate
 
 
-def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services: list[str]) -> None:
-    """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out."""
+def check_security(parts: NodeParts, given: NodeConfig, *, authenticates: bool, unguarded_services: list[str]) -> None:
+    """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out.
+
+    ``given`` is the configuration as the program has passed it, before any default was filled in.
+    """
     config = parts.config
     security = config.security
     check_uses_ca(security)
-    if config.directory.kind == "raft" and security and not (security.trust_loopback or authenticates_nodes(security)):
+    is_locked_out = security is not None and not (trusts_loopback(security) or authenticates_nodes(security))
+    if config.directory.kind == "raft" and is_locked_out:
         raise ConfigurationError(
             "security.trust_loopback is false, so the node must authenticate to its own key space: "
             "set security.secrets, or security.client_verification"
         )
-    warn(unused_settings(config, serves_keyspace=config.has_raft and parts.state_machine is None))
+    warn(unused_settings(given, serves_keyspace=config.has_raft and parts.state_machine is None))
     if security is None:
         return
     if security.authorize is not None and unguarded_services:

@@ -1,7 +1,7 @@
 """The security configuration of a cluster node, and the rules by which it identifies its peers.
 
 This table shows how the result of each of a program's functions is treated. ``verify`` is that of
-``BearerAuthentication``. *Warns* means that the caller is admitted, and one warning is logged.
+``BearerAuthentication``.
 
 ====================================================================  ==========  =========  =============
 The function                                                          ``verify``  ``allow``  ``authorize``
@@ -9,12 +9,10 @@ The function                                                          ``verify``
 raises                                                                denies      denies     denies
 returns an awaitable, or a false value other than ``None``            denies      denies     denies
 returns an exception, its class or a failing status, also in a tuple  denies      denies     denies
-returns a named tuple with such an error after a true first field     warns       warns      denies
+returns ``(False, ...)``, or ``None`` and one string                  denies      denies     denies
 returns ``None``                                                      denies      denies     admits
-returns a string                                                      admits      warns      denies
-returns ``(False, ...)``                                              warns       denies     denies
-returns a tuple or list of ``False`` or ``None`` and one string       warns       denies     denies
-returns any other value                                               admits      admits     denies
+returns ``True``                                                      admits      admits     denies
+returns any other value                                               admits      denies     denies
 ====================================================================  ==========  =========  =============
 
 Being accepted by ``allow`` is not enough in two cases:
@@ -98,8 +96,9 @@ class ClusterSecurity:
             :func:`~orbit_net.server.current_call` identifies the caller. The nodes' own messages about reminders,
             repairs and transactions of durable actors are exempt, and so are the application's own gRPC services.
         trusted: Networks, such as ``"10.1.0.0/16"``, whose hosts need no authentication. Orbit-RS nodes need this.
-        trust_loopback: Whether a caller on loopback or a Unix socket is an operator. Set it to False if a proxy or
-            sidecar runs on the node's machine: operators must then authenticate as a member.
+        trust_loopback: Whether a caller on loopback or a Unix socket is an operator, also one behind a local proxy.
+            If not, operators must authenticate as a member. By default it is one only if there is no ``secret`` and
+            ``tls`` verifies no client.
     """
 
     _holds_secrets: ClassVar[bool] = True
@@ -110,7 +109,7 @@ class ClusterSecurity:
     allow: Callable[[NodeId], bool] | None = None
     authorize: Callable[[Invocation | ServerStream[Any, Any]], str | None] | None = None
     trusted: Collection[str] = ()
-    trust_loopback: bool = True
+    trust_loopback: bool | None = None
     service: MembershipService = field(init=False, repr=False, compare=False)
     """The gRPC service that verifies peers' secrets. Without a secret it rejects all."""
     _networks: tuple[Network, ...] = field(init=False, repr=False, compare=False)
@@ -123,8 +122,8 @@ class ClusterSecurity:
                 raise invalid_argument(f"ClusterSecurity.{name}", getattr(self, name), "a function, or None")
             plain(f"ClusterSecurity.{name}", getattr(self, name))
         object.__setattr__(self, "_networks", _networks(self.trusted))
-        instance("ClusterSecurity.trust_loopback", self.trust_loopback, bool, optional=False)
-        if not self.trust_loopback and includes_loopback(self._networks):
+        instance("ClusterSecurity.trust_loopback", self.trust_loopback, bool)
+        if self.trust_loopback is False and includes_loopback(self._networks):
             raise ConfigurationError("trust_loopback is false, but trusted includes loopback addresses: remove them")
         object.__setattr__(self, "service", MembershipService(self.secret))
 
@@ -227,8 +226,19 @@ def named_nodes(security: ClusterSecurity, peer: Peer) -> list[NodeId]:
 
 def authenticates_nodes(security: ClusterSecurity) -> bool:
     """Return whether a caller has any means to authenticate as a node."""
-    requests_certificates = security.tls is not None and security.tls.client_verification != "none"
-    return bool(requests_certificates or security.secret or security.identify or security.trusted)
+    return bool(checks_credentials(security) or security.identify or security.trusted)
+
+
+def checks_credentials(security: ClusterSecurity) -> bool:
+    """Return whether nodes can authenticate by a secret or a certificate, and so from any address."""
+    return security.secret is not None or (security.tls is not None and security.tls.client_verification != "none")
+
+
+def trusts_loopback(security: ClusterSecurity | None) -> bool:
+    """Return whether a caller on the node's own machine is an operator."""
+    if security is None:
+        return True
+    return not checks_credentials(security) if security.trust_loopback is None else security.trust_loopback
 
 
 def check_uses_ca(security: ClusterSecurity | None) -> None:

@@ -28,7 +28,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import approves, discard
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import shown
-from orbit_net._transports.common.auth.cluster_security import presented
+from orbit_net._transports.common.auth.cluster_security import presented, trusts_loopback
 from orbit_net._transports.common.auth.refusal_log import RefusalLog
 
 if TYPE_CHECKING:
@@ -174,11 +174,11 @@ def is_local(peer: Peer) -> bool:
 
 def operator_requirement(security: ClusterSecurity | None, peer: Peer) -> str:
     """Return what an operator's call requires, and what ``peer`` has instead, for the message of a rejection."""
-    if security is None or security.trust_loopback:
+    if trusts_loopback(security):
         needed = "a node's certificate, or a call from this node's own machine"
     else:
         needed = "a node's certificate (--cert) or the cluster's secret (--as-node)"
-        needed += ", since security.trust_loopback is false"
+        needed += ", unless security.trust_loopback is true"
     if credentials := presented(security, peer):
         return f"{needed}. The caller is not a member of the cluster{credentials}"
     return needed
