@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import socket
+from functools import partial
 
-import anyio
-
+from orbit_net._base.aio.threads import look_up_apart
 from orbit_net._rpc.transport.sockets.address import TcpAddress, is_loopback, parse_address
 from orbit_net.errors import ConfigurationError
 
@@ -29,7 +29,7 @@ async def _is_local(address: TcpAddress) -> bool:
     if address.host == "localhost":
         return True
     try:
-        found = await anyio.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        found = await look_up_apart(partial(socket.getaddrinfo, address.host, address.port, type=socket.SOCK_STREAM))
     except (OSError, UnicodeError):  # it may resolve to any address a moment later
         return False
     return all(is_loopback(str(entry[4][0])) for entry in found)
