@@ -43,6 +43,7 @@ from orbit_net._transports.streams.reply_to import (
     SAVE_IN_DOUBT,
     STALE,
 )
+from orbit_net._transports.streams.sizes import WIDEST, oversized_result
 from orbit_net.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -195,7 +196,7 @@ class Invoker:
                     raise
                 result = alone.content
                 limit = self.settings.max_message
-                if alone.place is None and type(result) is InvocationValue and len(result.value) <= limit:
+                if alone.place is None and type(result) is InvocationValue and len(result.value) * WIDEST <= limit:
                     del self._alone[reference]
                     timers.cancel(alone.timer)
                     return result.value
@@ -431,9 +432,8 @@ class Invoker:
             if line.sent > 1:
                 line.note_result(pending.source or self.node_id, self._links.timers.now(), is_detour=is_detour)
             # Apply the remote size limit, so that a method does not start failing when its actor moves.
-            if place.route[1] is None and len(value.value) > (limit := self.settings.max_message):
-                reason = f"the result of {len(value.value)} bytes exceeds max_message ({limit})"
-                pending.content = InvocationFailure(reason, PLATFORM)
+            if place.route[1] is None:
+                pending.content = oversized_result(value.value, self.settings.max_message) or value
         elif pending.error is not None:
             self._note_error(place.route, pending.error)
         elif pending.fault in INTERRUPTIONS:

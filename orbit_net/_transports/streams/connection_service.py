@@ -4,8 +4,6 @@ Further rules of the service:
 
 - It accepts any ``target`` in a request, because Orbit-RS's clients send the placeholder ``default:server``. It ignores
   responses to pushed messages.
-- A result that exceeds ``max_message`` only in bytes, because it is not ASCII, is sent with a warning. Above the
-  client's own limit, RESOURCE_EXHAUSTED ends the whole stream. ``json.dumps`` avoids this by default.
 - In a drain, the stream of an actor node ends with OK, and that node resends what was not read.
 - The more results are unread, the sooner they are replaced by errors. At 1 GiB that affects all clients. A lower
   ``max_in_flight`` or ``max_message`` uses less memory.
@@ -120,9 +118,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         node_id: This node's ID.
         invoke: Runs one invocation. A plain function runs on the event loop, so it must not block.
         max_in_flight: Maximum concurrent invocations per stream. Beyond it, reading pauses (backpressure).
-        max_message: Maximum characters of a result; a request may have 64 KiB more bytes. The default is below gRPC's
-            usual 4 MiB, since an oversized message would end the whole stream. A result that exceeds it only in bytes
-            is sent, with a warning.
+        max_message: Maximum bytes of a result in UTF-8; a request may have 64 KiB more. The default is below gRPC's
+            usual 4 MiB, since an oversized message would end the whole stream.
         max_unanswered: Memory limit in bytes for the unanswered invocations of all peers together. Results that wait
             for their reader are counted separately.
         security: Authenticates nodes and authorizes invocations.
@@ -159,7 +156,6 @@ class OrbitConnectionService(ConnectionServiceBase):
         self._max_in_flight = max_in_flight
         self._max_message = max_message
         self._cancels_once = cancellation == "once"
-        self._size_warnings = LogRateLimiter(OUTAGE)
         self._drop_warnings = LogRateLimiter(OUTAGE)
         self._pause_warnings = LogRateLimiter(OUTAGE)
         self._sessions: dict[Session, None] = {}  # an ordered set
@@ -207,7 +203,6 @@ class OrbitConnectionService(ConnectionServiceBase):
             routes=self._routes,
             limit=self._max_in_flight,
             max_message=self._max_message,
-            size_warnings=self._size_warnings,
             drop_warnings=self._drop_warnings,
             pause_warnings=self._pause_warnings,
         )

@@ -33,6 +33,7 @@ from orbit_net._transports.streams.pending_invocation import (
 )
 from orbit_net._transports.streams.reply_to import LINK_FULL, UNDRAINED
 from orbit_net._transports.streams.settings import LinkSettings, secured
+from orbit_net._transports.streams.sizes import check_request
 from orbit_net._transports.streams.wire_message import WireMessage, writer_for
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import (
@@ -78,7 +79,10 @@ class LinkStream:
         admission: AdmissionQueue,
         handshake: Handshake,
         work: Signal,
+        *,
+        max_message: int,
     ) -> None:
+        self._max_message = max_message
         self._peer = peer
         self._in_flight = in_flight
         self._admission = admission
@@ -108,7 +112,9 @@ class LinkStream:
                     await self._work.wait()
                     continue
                 try:
-                    await stream.send_message(write(pending.wire(now(), unidentified=self._handshake.unidentified)))
+                    message = pending.wire(now(), unidentified=self._handshake.unidentified)
+                    check_request(message, self._max_message)
+                    await stream.send_message(write(message))
                 except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
                     self._in_flight.answered(pending.message.message_id)
                     pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))
@@ -346,7 +352,14 @@ class Link(Openable):
         self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
         self._admission = AdmissionQueue(self._in_flight.has_room, self._submit)
         self._work = Signal()
-        self._stream_loops = LinkStream(self._name, self._in_flight, self._admission, self._handshake, self._work)
+        self._stream_loops = LinkStream(
+            self._name,
+            self._in_flight,
+            self._admission,
+            self._handshake,
+            self._work,
+            max_message=self.settings.max_message,
+        )
         self._tasks = TaskOwner("a link")
         self._scope: anyio.CancelScope | None = None
         self._open = False

@@ -11,6 +11,7 @@ from orbit_net._transports.streams.failure import refusal
 from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault, HopFailed, classify, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.reply_to import LOST, PLATFORM, TIMED_OUT
+from orbit_net._transports.streams.sizes import utf8_size
 from orbit_net._transports.streams.wire_message import WireMessage, opened
 from orbit_net.errors import ConfigurationError, ConnectionLost, DecodeError, OrbitTimeout, Overloaded
 from orbit_net.model import Failure, InfoRequest, Invocation, InvocationFailure, InvocationValue, StringKey
@@ -51,7 +52,7 @@ def oversize(content: Content, limit: int) -> ConfigurationError | None:
             return ConfigurationError(
                 f"the key of an actor has {len(key.key)} characters; at most {MAX_KEY} are allowed"
             )
-        size += len(content.arguments)
+        size += utf8_size(content.arguments)
     if size <= limit:
         return None
     return ConfigurationError(f"the invocation cannot be sent: {size} bytes exceed max_message ({limit})")

@@ -21,6 +21,7 @@ from orbit_net._transports.streams.inbound_request import Received
 from orbit_net._transports.streams.inbox import LONG_PAUSE, Inbox
 from orbit_net._transports.streams.memory_quota import footprint
 from orbit_net._transports.streams.reply_to import PLATFORM, TIMED_OUT
+from orbit_net._transports.streams.sizes import ENVELOPE, WIDEST, oversized_result
 from orbit_net._transports.streams.wire_message import WireMessage, opened, writer_for
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import (
@@ -195,9 +196,6 @@ def host_of(peer: Peer) -> str:
     return str(address.ipv4_mapped or ip_network((address, 64), strict=False))
 
 
-_OVERHEAD: Final = 65_536
-"""Bytes allowed per message in addition to the arguments, for node IDs and the call chain."""
-
 _QUIET: Final = 0.1
 """Seconds that a finishing stream waits for a further request. A drain sends GOAWAY after twice as long."""
 
@@ -235,7 +233,6 @@ class Session:
         routes: bool,
         limit: int,
         max_message: int,
-        size_warnings: LogRateLimiter,
         drop_warnings: LogRateLimiter,
         pause_warnings: LogRateLimiter,
     ) -> None:
@@ -248,9 +245,8 @@ class Session:
         self._peer = StreamPeer(stream, gate, budget, routes=routes)
         self._limit = limit
         self._max_message = max_message
-        self._surely_fits = max_message // 4
+        self._surely_fits = max_message // WIDEST
         """Characters that cannot exceed ``max_message`` bytes of UTF-8."""
-        self._size_warnings = size_warnings
         self._pause_warnings = None if routes else pause_warnings  # a node logs the slow methods of its actors
         self._unanswered = 0
         self._backlog = Backlog(stream, budget, drop_warnings)
@@ -274,7 +270,7 @@ class Session:
 
         Returns whether the stream may end with OK.
         """
-        self._stream.limit_messages(self._max_message + _OVERHEAD)
+        self._stream.limit_messages(self._max_message + ENVELOPE)
         refused: GRPCError | None = None
         try:
             async with anyio.create_task_group() as tasks:
@@ -422,9 +418,8 @@ class Session:
             self._done()
             return
         if isinstance(content, InvocationValue):
-            if len(content.value) > self._surely_fits and not self._may_send(content.value):
-                reason = f"the result of {len(content.value)} bytes exceeds max_message ({self._max_message})"
-                content, source = InvocationFailure(reason, PLATFORM), None
+            if len(content.value) > self._surely_fits and (error := oversized_result(content.value, self._max_message)):
+                content, source = error, None
         # An Orbit-RS client is anonymous and ignores ErrorProto, so it would wait until its timeout.
         elif isinstance(content, Failure) and not self.introduced:
             content = InvocationFailure(content.description, PLATFORM)
@@ -432,25 +427,6 @@ class Session:
         answer = WireMessage(received.message_id, content, source or self._node_id, target, received.attempts)
         self._backlog.add(answer, is_admitted=is_admitted)
         self._work.set()
-
-    def _may_send(self, result: str) -> bool:
-        """Return whether a result has at most ``max_message`` characters, and warn if it has more bytes.
-
-        Such a result is sent, because a peer with a higher limit, such as a pool, can receive it.
-        """
-        if len(result) > self._max_message:
-            return False
-        size = len(result) if result.isascii() else len(result.encode(errors="replace"))
-        if size > self._max_message:
-            _log.log(
-                self._size_warnings.level(self._now()),
-                "a result for %s has %d bytes, which exceeds max_message (%d), but is sent because that counts "
-                "characters; a client with a lower limit loses its whole stream, so return less or raise that limit",
-                self._stream.peer,
-                size,
-                self._max_message,
-            )
-        return True
 
     def answer_overdue(self, received: Received) -> None:
         """Queue a timeout error for a request whose method still runs. It counts until :meth:`end_overdue`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final, Literal, TypeVar, get_args
+from typing import TYPE_CHECKING, Literal, TypeVar, get_args
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import (
@@ -17,6 +17,7 @@ from orbit_net._base.validation import (
 )
 from orbit_net._transports.common.auth.cluster_security import tls_of
 from orbit_net._transports.common.silence import PeerKind, noticing_silence
+from orbit_net._transports.streams.sizes import ENVELOPE
 from orbit_net.client import BackoffPolicy, ChannelSettings
 
 if TYPE_CHECKING:
@@ -32,10 +33,6 @@ Greeting = Literal["required", "tried", "skipped"]
 """Whether a link's handshake is required, tried or skipped."""
 
 
-_OVERHEAD: Final = 65_536
-"""Bytes allowed per message in addition to the result, for node IDs."""
-
-
 @set_module("orbit_net.actors")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSettings:
@@ -47,9 +44,9 @@ class LinkSettings:
         timeout: The default limit for an invocation, over all attempts.
         max_pending: Maximum invocations queued or in flight per link. Further callers wait.
         max_queued: Maximum unsent bytes per link. Further callers wait.
-        max_message: Maximum characters of the arguments and the result; use the same on all nodes. The default is below
-            gRPC's usual 4 MiB, since an oversized message ends the whole stream. Servers with actor services accept 16
-            MiB unless their settings allow more.
+        max_message: Maximum UTF-8 bytes of the arguments and the result; use the same on all nodes. The default is
+            below gRPC's usual 4 MiB, since an oversized message ends the whole stream. Servers with actor services
+            accept 16 MiB unless their settings allow more.
         max_attempts: Maximum deliveries of an idempotent invocation over one link.
         connect_timeout: Limit for connecting and the handshake, and for a stopped peer's last responses.
         backoff: Delays between connection attempts, and between retries of undelivered invocations.
@@ -86,7 +83,7 @@ class LinkSettings:
 
     def channel_settings(self) -> ChannelSettings:
         """Return this object's gRPC channel settings, with a receive limit that fits the largest actor response."""
-        least = self.max_message + _OVERHEAD
+        least = self.max_message + ENVELOPE
         channel = noticing_silence(self.channel, PeerKind.NODE)
         return replace(channel, max_receive_message=max(channel.max_receive_message, least))
 

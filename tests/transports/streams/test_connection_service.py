@@ -267,16 +267,15 @@ async def test_actor_message_without_source_or_target_node_is_decoded():
 
 
 @pytest.mark.parametrize(
-    ("result", "arrives", "warns"),
-    [("x" * 100, True, False), ("語" * 33, True, False), ("語" * 34, True, True), ("x" * 101, False, False)],
+    ("result", "arrives"),
+    [("x" * 100, True), ("語" * 33, True), ("語" * 34, False), ("x" * 101, False)],
     ids=["ASCII", "99 bytes", "102 bytes", "101 characters"],
 )
-async def test_result_that_exceeds_max_message_only_in_bytes_is_sent_with_a_warning(result, arrives, warns, caplog):
+async def test_result_is_limited_by_its_bytes(result, arrives):
     service = OrbitConnectionService(NodeId("n1"), lambda _: result, max_message=100)
     async with ChannelFor([service]) as channel:
         replies = [reply async for reply in ConnectionServiceStub(channel).open_stream([invocation(1), invocation(2)])]
     assert [reply.content.invocation_response is not None for reply in replies] == [arrives] * 2
-    assert caplog.text.count("has 102 bytes, which exceeds max_message (100)") == warns
 
 
 async def test_request_that_a_drain_rejects_gets_the_reply_that_the_manual_quotes():
