@@ -40,6 +40,7 @@ from orbit_net._transports.common.auth.member_gate import MemberGate
 from orbit_net._transports.streams.arguments import unwrapped
 from orbit_net._transports.streams.callbacks import Callbacks
 from orbit_net._transports.streams.failure import failure_of, is_declared
+from orbit_net._transports.streams.guarantees import check_needs_no_state
 from orbit_net._transports.streams.handshake import DRAINED, INTRODUCES
 from orbit_net._transports.streams.invocation_report import InvocationReport
 from orbit_net._transports.streams.memory_quota import MOST_UNANSWERED, Budget
@@ -252,6 +253,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         report = None if audience is None else _start_report(audience, invocation, is_link=received.session.is_link)
         outcome = "failure"
         try:
+            check_needs_no_state(invocation)
             if invocation.wrapped:
                 invocation = unwrapped(invocation)
             value: object = self._invoke(InvocationConverter.to_proto(invocation))

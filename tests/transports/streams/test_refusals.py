@@ -1,14 +1,15 @@
 """Invocations that a stream cannot carry, or its server cannot honour, fail alone."""
 
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 
 import anyio
 import pytest
 
-from orbit_net.actors import LinkSettings, OrbitConnectionService, connect
-from orbit_net.errors import ConfigurationError
+from orbit_net.actors import Actor, LinkSettings, OrbitConnectionService, connect
+from orbit_net.errors import ConfigurationError, ConnectionLost, InvocationFailed
 from orbit_net.model import NodeId
-from orbit_net.server import Server
+from orbit_net.server import Server, current_call
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -39,3 +40,37 @@ async def test_request_that_is_too_large_outside_its_arguments_fails_no_other():
         with pytest.raises(ConfigurationError, match="exceeds max_message"):
             await client.ref("Order", "2").invoke("語" * 30_000)
         refused.set()
+
+
+@dataclass
+class Till:
+    total: int = 0
+
+
+class Shop(Actor[Till]):
+    async def charge(self, amount: int) -> int:
+        return amount
+
+
+async def test_call_with_an_idempotency_key_is_refused_and_one_without_runs():
+    ran = []
+
+    async with client_of(lambda request: ran.append(request) or "30") as client:
+        with pytest.raises(InvocationFailed, match="not run: it has an idempotency key"):
+            await client.actor(Shop, "1", idempotency_key="order-1").charge(30)
+        assert not ran
+        assert await client.actor(Shop, "1").charge(30) == 30
+
+
+async def test_typed_call_is_not_run_again_after_a_lost_connection():
+    ran = []
+
+    async def invoke(request):
+        ran.append(request)
+        await current_call().cancel()
+        return "30"
+
+    async with client_of(invoke) as client:
+        with pytest.raises(ConnectionLost, match="may have been applied"):
+            await client.actor(Shop, "1").charge(30)
+    assert len(ran) == 1
