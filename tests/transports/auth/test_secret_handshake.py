@@ -147,8 +147,7 @@ async def test_nodes_one_step_apart_in_a_secret_rotation_can_connect():
     for behind, ahead in pairwise(steps):
         for ours, theirs in ((behind, ahead), (ahead, behind)):
             visitors = Visitors(secured(*theirs).service)
-            client = secured(OLD)
-            client.secret.replace(*ours)
+            client = secured(*ours)
             async with visitors.channel(client) as channel:
                 await check(channel)
             assert visitors.identities[-1] == N1

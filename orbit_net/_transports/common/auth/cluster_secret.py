@@ -16,9 +16,9 @@ _MIN_BYTES: Final = 16
 class ClusterSecret:
     """A secret shared by all nodes of a cluster: at least 16 random bytes, as text or bytes.
 
-    With several secrets, this node uses the first and accepts all. To rotate without downtime, call :meth:`replace` on
-    every node three times: append the new secret, move it to the front, and drop the old one. Open connections are not
-    affected. A secret is accepted with or without a trailing line ending.
+    With several secrets, this node uses the first and accepts all. To rotate without downtime, restart the nodes in
+    three rounds: append the new secret, move it to the front, and drop the old one. A secret is accepted with or
+    without a trailing line ending. Raises :class:`ConfigurationError` if none is given or one is short.
 
     The secret is never sent or logged; nodes exchange HMACs (RFC 2104) over nonces from both sides. Without TLS, an
     attacker on the network path can still hijack an authenticated connection, or copy the token that identifies a
@@ -28,12 +28,6 @@ class ClusterSecret:
     _holds_secrets: ClassVar[bool] = True
 
     def __init__(self, *secrets: str | bytes) -> None:
-        self._secrets: tuple[bytes, ...] = ()
-        self._accepted: tuple[bytes, ...] = ()
-        self.replace(*secrets)
-
-    def replace(self, *secrets: str | bytes) -> None:
-        """Replace the cluster's shared secrets. Raises :class:`ConfigurationError` if none is given or one is short."""
         given = []
         for secret in secrets:
             if not isinstance(secret, (str, bytes)):
