@@ -44,6 +44,7 @@ from orbit_net._transports.streams.reply_to import (
     STALE,
 )
 from orbit_net._transports.streams.sizes import WIDEST, oversized_result
+from orbit_net._transports.streams.tokens import provider_of
 from orbit_net.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -110,6 +111,7 @@ class Invoker:
         self.settings = settings
         self._links = links
         self._random = random
+        self._token_provider = provider_of(links.channels.interceptors)
         self._here = here
         self._deadlocks = deadlocks
         self._nested_ends: BoundedDict[AddressableReference, float] = BoundedDict(_MAX_CALLEES)
@@ -182,6 +184,9 @@ class Invoker:
                 place = kept or Place()
                 if is_new:
                     place.enter(self._line_of(invocation, via))
+                if self._token_provider is not None and not place.token and self._running:
+                    await self._fetch_token(place, invocation, via, until)
+                    now = timers.now()
             else:
                 # Most local calls end here, without ever needing a line: see "Calls without a line" in call_order.
                 alone = self._alone[reference] = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
@@ -214,6 +219,19 @@ class Invoker:
                 if wait is not None:
                     self._deadlocks.remove(wait)
                 caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, now)
+
+    async def _fetch_token(self, place: Place, invocation: Invocation, via: Sequence[NodeId], until: float) -> None:
+        """Get the caller's bearer token, unless the actor is local. Later invocations of the actor wait meanwhile."""
+        assert self._token_provider is not None
+        route = self._cached_route(invocation.reference, via, 0)
+        if route is not None and route[1] is None:
+            return
+        place.line_up()
+        with anyio.CancelScope(deadline=until):
+            place.token = await self._token_provider()
+            return
+        text = "timed out and was not executed: the token provider has not returned"
+        raise OrbitTimeout(f"{invocation.reference}.{invocation.method} {text}")
 
     def _route_if_alone(self, invocation: Invocation) -> Route | None:
         """Return the route of an invocation of a local actor, if it would be the only one in the actor's line."""

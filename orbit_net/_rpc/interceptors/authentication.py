@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 import re
+from contextvars import ContextVar
 from enum import Enum
+from functools import partial
 from inspect import isawaitable, iscoroutine
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
@@ -14,7 +16,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.contracts import discard, is_pending
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
-from orbit_net._rpc.call_variables import caller_identity
+from orbit_net._rpc.call_variables import caller_identity, handled_call
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -29,6 +31,31 @@ _log: Final = logging.getLogger("orbit_net.interceptor")
 _METHOD_PATH: Final = re.compile(r"/[^*]+/[^/*]+")
 _STATUS_TYPES: Final = frozenset({"Status", "StatusCode", "HTTPStatus"})
 """The status classes of grpclib, googleapis, grpcio and :mod:`http`. By name, because some are not installed."""
+
+
+class Authenticated(NamedTuple):
+    """The token by which :class:`BearerAuthentication` has admitted ``call``.
+
+    ``verify`` takes a token, and returns its identity or raises :class:`grpclib.GRPCError`. A stream that carries the
+    requests of many callers needs it.
+    """
+
+    call: object
+    token: str
+    verify: Callable[[str], Awaitable[Any]]
+
+    def __repr__(self) -> str:
+        return "<Authenticated>"
+
+
+_authenticated: Final[ContextVar[Authenticated | None]] = ContextVar("orbit_net_authenticated", default=None)
+
+
+def current_authentication() -> Authenticated | None:
+    """Return how the current call was admitted, or None if not by a bearer token."""
+    found = _authenticated.get()
+    # A server that is opened in a handler inherits that handler's variables.
+    return found if found is not None and found.call is handled_call.get() else None
 
 
 def current_identity() -> Any:
@@ -57,6 +84,9 @@ class BearerAuthentication:
     These results reject the token too, and log an error: an exception or a failing status, also in a tuple; a plain
     tuple that starts with False; and a pair of False or None and a text. A text alone is an identity.
 
+    A stream of actor invocations is verified for each caller's token, and again before an invocation once 10 s have
+    passed. Any other call is verified once.
+
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
 
@@ -80,11 +110,16 @@ class BearerAuthentication:
         if call.method not in self._exempt:
             if token is None:
                 _refuse()
-            identity = await self._ask(token, call.method)
-            if not identity:
-                _refuse()
-            caller_identity.set(identity)
+            verify = partial(self._identity_of, call.method)
+            caller_identity.set(await verify(token))
+            _authenticated.set(Authenticated(handled_call.get(), token, verify))
         await proceed(call)
+
+    async def _identity_of(self, method: str, token: str) -> Any:
+        identity = await self._ask(token, method) if is_token(token) else None
+        if not identity:
+            _refuse()
+        return identity
 
     async def _ask(self, token: str, method: str) -> Any:
         try:

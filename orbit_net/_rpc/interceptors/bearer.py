@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
@@ -12,9 +14,12 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._rpc.client.interceptors import OutgoingCall
+    from orbit_net._rpc.interceptor import Interceptor
+
+    TokenProvider = Callable[[], Awaitable[str]]
 
 
 is_token = re.compile(r"[!-~]+").fullmatch
@@ -26,7 +31,9 @@ class BearerToken(CredentialsInterceptor):
     """A client interceptor that adds a bearer token to each call without ``authorization`` metadata.
 
     ``token`` is the token, or an async function that returns it. The function is called for each call, so it should
-    cache. If it raises a :class:`grpclib.GRPCError`, the call fails with that status; otherwise with UNAUTHENTICATED.
+    cache. With ``connect()``, it is called for each invocation, in the caller's context.
+
+    If the function raises a :class:`grpclib.GRPCError`, the call fails with that status, and otherwise UNAUTHENTICATED.
     Without TLS, the call fails with UNAUTHENTICATED before anything is sent, unless ``allow_plaintext``. The token
     never appears in errors or logs, and is never indexed by HPACK (RFC 7541 §7.1.3).
     """
@@ -58,6 +65,23 @@ class BearerToken(CredentialsInterceptor):
         where = "also in plain text" if self._allow_plaintext else "over TLS"
         kind = "one token" if isinstance(self._token, str) else "a provider's tokens"
         return f"<BearerToken {kind}, {where}>"
+
+
+def redirect_provider(
+    interceptors: Sequence[Interceptor[OutgoingCall]], provider: TokenProvider
+) -> tuple[Sequence[Interceptor[OutgoingCall]], TokenProvider | None]:
+    """Return ``interceptors`` with ``provider`` in place of the function of their ``BearerToken``, and that function.
+
+    The function raises :class:`RpcError`. It is None, and nothing is replaced, if the token is fixed or there is none.
+    """
+    for index, interceptor in enumerate(interceptors):
+        if isinstance(interceptor, BearerToken):  # only the first adds its token
+            redirected = copy(interceptor)
+            own, redirected._token = redirected._token, provider  # noqa: SLF001 - not public
+            if isinstance(own, str):
+                break
+            return [*interceptors[:index], redirected, *interceptors[index + 1 :]], partial(_ask, own)
+    return interceptors, None
 
 
 async def _ask(provider: Callable[[], Awaitable[str]]) -> str:

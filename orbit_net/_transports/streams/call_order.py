@@ -406,6 +406,8 @@ class Place:
     """The failure of a lookup that it was waiting for."""
     call_variables: CallVariables = None
     """Those of the invocation's caller. The task of another invocation may send it."""
+    token = ""
+    """The caller's bearer token, which every attempt carries; empty if the link's own credentials apply."""
     _wakeup: anyio.Event | None = None
 
     def enter(self, line: Line) -> None:

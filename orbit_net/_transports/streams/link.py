@@ -34,6 +34,7 @@ from orbit_net._transports.streams.pending_invocation import (
 from orbit_net._transports.streams.reply_to import LINK_FULL, UNDRAINED
 from orbit_net._transports.streams.settings import LinkSettings, secured
 from orbit_net._transports.streams.sizes import check_request
+from orbit_net._transports.streams.tokens import LinkTokens
 from orbit_net._transports.streams.wire_message import WireMessage, writer_for
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import (
@@ -45,7 +46,7 @@ from orbit_net.errors import (
     OrbitTimeout,
     RpcError,
 )
-from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
+from orbit_net.model import InfoRequest, InfoResponse, Invocation, Message, Unicast
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.status import Status
 
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
+    from orbit_net._rpc.interceptors.bearer import TokenProvider
     from orbit_net._transports.streams.call_order import Forwarding, Place
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.client import ClientStream, OutgoingCall, TlsConfig
@@ -80,8 +82,10 @@ class LinkStream:
         handshake: Handshake,
         work: Signal,
         *,
+        tokens: LinkTokens,
         max_message: int,
     ) -> None:
+        self._tokens = tokens
         self._max_message = max_message
         self._peer = peer
         self._in_flight = in_flight
@@ -111,8 +115,12 @@ class LinkStream:
                 if pending is None:
                     await self._work.wait()
                     continue
+                token = await self._token_of(pending) if self._tokens.of_stream else ""
+                if token is None:
+                    continue
                 try:
                     message = pending.wire(now(), unidentified=self._handshake.unidentified)
+                    message.bearer_token = token
                     check_request(message, self._max_message)
                     await stream.send_message(write(message))
                 except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
@@ -122,6 +130,18 @@ class LinkStream:
                     self._admission.advance()
         except OrbitError:
             return  # the receive loop gets the same error
+
+    async def _token_of(self, pending: PendingInvocation) -> str | None:
+        """Return the token for a request's message. If there is none to be had, fail the request and return None."""
+        if not isinstance(pending.message.content, Invocation):
+            return ""
+        try:
+            return await self._tokens.for_message(pending.token)
+        except RpcError as error:
+            self._in_flight.answered(pending.message.message_id)
+            pending.undelivered(error)
+            self._admission.advance()
+            return None
 
     async def _receive(self, stream: ClientStream[Any, Any]) -> OrbitError:
         try:
@@ -180,6 +200,10 @@ class InFlight:
     def queued(self) -> int:
         """The number of requests that wait to be sent."""
         return len(self._queue)
+
+    def queued_tokens(self) -> list[str]:
+        """Return the bearer tokens of the requests that wait to be sent."""
+        return [pending.token for pending in self._queue.values()]
 
     def latest_deadline(self) -> float:
         """Return the latest deadline of the requests in flight."""
@@ -340,7 +364,6 @@ class Link(Openable):
         self._security = security
         known = UnidentifiedPeers() if strangers is None else strangers
         self._handshake = Handshake(source, peer, target, self.settings, known)
-        self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors, "connector": connector}
         self._hosts = KnownHosts()
         self._on_drained = on_drained
         self._random = random or Random()
@@ -348,6 +371,9 @@ class Link(Openable):
         self._in_flight: InFlight = InFlight(
             self.settings.max_pending, self.settings.max_queued, self.settings.max_attempts
         )
+        self._tokens = tokens = LinkTokens(interceptors, self._in_flight.queued_tokens)
+        self._fetching: anyio.Lock | None = None
+        self._options: dict[str, Any] = {"tls": tls, "interceptors": tokens.interceptors, "connector": connector}
         self._own_timers = timers is None
         self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
         self._admission = AdmissionQueue(self._in_flight.has_room, self._submit)
@@ -358,6 +384,7 @@ class Link(Openable):
             self._admission,
             self._handshake,
             self._work,
+            tokens=tokens,
             max_message=self.settings.max_message,
         )
         self._tasks = TaskOwner("a link")
@@ -481,7 +508,7 @@ class Link(Openable):
     async def _one_connection(self) -> tuple[OrbitError, bool]:
         """Run one connection, and return why it ended and whether the peer drained it."""
         end: tuple[OrbitError, bool] = ConnectError(f"no link to {self._name}"), False
-        self._rejection = None
+        self._rejection, self._tokens.of_stream = None, ""
         with anyio.CancelScope() as scope:
             try:
                 async with Channel(self.target, settings=self._channel_settings(), **self._options) as channel:
@@ -570,6 +597,11 @@ class Link(Openable):
             pending.undelivered(refusal)
             await failure_checkpoint()
             return pending
+        if self._tokens.provider is not None and isinstance(content, Invocation):
+            await self._fetch_token(pending, self._tokens.provider)
+            if pending.over:
+                await failure_checkpoint()
+                return pending
         self._start(pending)
         try:
             await pending.event.wait()
@@ -578,6 +610,19 @@ class Link(Openable):
         if pending.error is not None:
             await failure_checkpoint()
         return pending
+
+    async def _fetch_token(self, pending: AwaitedInvocation, provider: TokenProvider) -> None:
+        """Give a request its caller's token, or fail it. One caller at a time, which keeps their order."""
+        if self._fetching is None:
+            self._fetching = anyio.Lock(fast_acquire=True)
+        try:
+            with anyio.CancelScope(deadline=pending.until):
+                async with self._fetching:
+                    pending.token = await provider()
+                return
+            pending.undelivered(OrbitTimeout("the token provider timed out; the invocation was not sent"))
+        except RpcError as error:
+            pending.undelivered(error)
 
     def _request(
         self, content: Content, until: float, target: Target | None, attempts: int, lease: int, *, idempotent: bool
@@ -718,7 +763,7 @@ class NodeLink(Link):
         """Send a request as the current attempt of ``place``. Never blocks. :meth:`finish` must follow."""
         assert place.line is not None
         pending = self._request(content, until, target, place.line.attempts, lease, idempotent=idempotent)
-        pending.place = place
+        pending.place, pending.token = place, place.token
         place.pending = pending
         self._start(pending)
 

@@ -62,10 +62,10 @@ class PendingInvocation:
     """A request on a link. Its first outcome is final, and later ones are ignored.
 
     ``until`` is its deadline on the event loop's clock. ``lease`` is the target's lease as the sender knows it, or 0.
-    ``client`` is the host of the calling client, or None for a node.
+    ``client`` is the host of the calling client, or None for a node. ``token`` is the caller's bearer token, or empty.
     """
 
-    __slots__ = ("client", "idempotent", "lease", "message", "over", "repeated", "size", "submitted", "until")
+    __slots__ = ("client", "idempotent", "lease", "message", "over", "repeated", "size", "submitted", "token", "until")
 
     def __init__(self, message: Message, *, idempotent: bool, until: float) -> None:
         self.message = message
@@ -73,6 +73,7 @@ class PendingInvocation:
         self.until = until
         self.lease = 0
         self.client: str | None = None
+        self.token = ""
         self.size = size_of(message.content)
         self.over = False
         self.submitted = False

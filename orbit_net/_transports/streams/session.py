@@ -12,10 +12,12 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
 from orbit_net._rpc.call_variables import capture
+from orbit_net._rpc.interceptors.authentication import current_authentication
 from orbit_net._transports.common.auth.member_gate import RECHECK_AFTER, check_claim
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net._transports.streams.backlog import Backlog
 from orbit_net._transports.streams.failure import refusal
+from orbit_net._transports.streams.grants import Grants
 from orbit_net._transports.streams.handshake import HANDSHAKE_ID
 from orbit_net._transports.streams.inbound_request import Received
 from orbit_net._transports.streams.inbox import LONG_PAUSE, Inbox
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._base.log.rate_limit import LogRateLimiter
+    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net._transports.streams.memory_quota import Allowance, Budget
     from orbit_net.model import Content, NodeId
     from orbit_net.net import Peer
@@ -200,6 +203,12 @@ _QUIET: Final = 0.1
 """Seconds that a finishing stream waits for a further request. A drain sends GOAWAY after twice as long."""
 
 
+def _is_invocation(message: WireMessage | MessageProto) -> bool:
+    if isinstance(message, WireMessage):
+        return isinstance(message.content, Invocation)
+    return message.content is not None and message.content.invocation_request is not None
+
+
 class Receive(Protocol):
     """A handler for one message of a stream. It responds through ``received``."""
 
@@ -242,6 +251,8 @@ class Session:
         self._writer: Callable[[WireMessage], Any] = writer_for(stream)
         self._receive = receive
         self._call_variables = capture()
+        authenticated = current_authentication()
+        self._grants = None if authenticated is None else Grants(authenticated)
         self._peer = StreamPeer(stream, gate, budget, routes=routes)
         self._limit = limit
         self._max_message = max_message
@@ -329,10 +340,16 @@ class Session:
             self._reading.cancel()
 
     async def _read(self) -> None:
-        backlog = self._backlog
+        backlog, grants = self._backlog, self._grants
         async for message in self._stream:
             self._unanswered += 1
-            self._take(message)
+            token, message.bearer_token = message.bearer_token, ""  # the application must not see it
+            if grants is None or not _is_invocation(message):
+                self._take(message, self._call_variables)
+            elif (grant := grants.find(token)) is not None:
+                grant.context.run(self._take, message, grant.call_variables)
+            else:
+                await self._verify_and_take(message, grants, token)
             del message  # do not keep it alive while waiting for the next one
             # Unread messages hold the stream's flow-control window, so the queue builds up at the peer.
             while self._unanswered >= self._limit or backlog.is_full or (not self.introduced and self._peer.is_greedy):
@@ -345,6 +362,27 @@ class Session:
                 finally:
                     inbox.resume()
         self._is_half_closed = True
+
+    async def _verify_and_take(self, message: WireMessage | MessageProto, grants: Grants, token: str) -> None:
+        """Take an invocation once its token is verified. Reading waits for that, which keeps the order."""
+        inbox = self._open_inbox()
+        arrival = inbox.arrival_of_last(self._now())
+        inbox.pause()
+        try:
+            grant = await grants.verify(token)
+        except GRPCError as error:
+            reason = f"the invocation was not run: {error.status.name}: {error.message}"
+            self._take(message, None, objection=refusal(reason))
+        except anyio.get_cancelled_exc_class():  # a drain has stopped the reading, and waits for a response
+            self._take(message, None, objection=self._shutting_down())
+            raise
+        else:
+            grant.context.run(self._take, message, grant.call_variables, arrival=arrival)
+        finally:
+            inbox.resume()
+
+    def _shutting_down(self) -> Failure:
+        return Failure(f"the node {self._node_id} is shutting down")
 
     def _open_inbox(self) -> Inbox:
         if self._inbox is None:
@@ -362,7 +400,15 @@ class Session:
                 LONG_PAUSE,
             )
 
-    def _take(self, wire: WireMessage | MessageProto) -> None:
+    def _take(
+        self,
+        wire: WireMessage | MessageProto,
+        call_variables: CallVariables,
+        *,
+        objection: Failure | InvocationFailure | None = None,
+        arrival: float | None = None,
+    ) -> None:
+        """Pass a message on, or reject it. ``objection`` is a reason to reject an invocation that is already known."""
         if wire.withdrawn:
             self._withdraw(wire.message_id)
             return
@@ -370,7 +416,7 @@ class Session:
         if introduces:
             self.introduced = True
         received = Received(self, wire.message_id, wire.attempts)
-        received.call_variables = self._call_variables
+        received.call_variables = call_variables
         try:
             message = opened(wire)
         except DecodeError as error:
@@ -382,9 +428,10 @@ class Session:
         if isinstance(message.content, Invocation):
             if wire.timeout_ms <= 0:
                 self.is_link = False
-            objection = self._peer.admit(received, message.content, wire.client)
+            if objection is None:
+                objection = self._peer.admit(received, message.content, wire.client)
             if objection is None and self._finishing:
-                objection = Failure(f"the node {self._node_id} is shutting down")
+                objection = self._shutting_down()
             if objection is not None:
                 received.answer(objection)
                 return
@@ -396,7 +443,8 @@ class Session:
             if introduces and message.message_id == HANDSHAKE_ID and isinstance(message.content, InfoRequest):
                 self.is_link = True
         if wire.timeout_ms > 0:
-            arrival = self._now() if self._inbox is None else self._inbox.arrival_of_last(self._now())
+            if arrival is None:
+                arrival = self._now() if self._inbox is None else self._inbox.arrival_of_last(self._now())
             received.until = arrival + wire.timeout_ms / 1_000
         received.lease = wire.lease
         # A peer may reuse a message ID. Track both requests, so that both are released when the stream ends.

@@ -304,14 +304,15 @@ def connect(
     A node that has not joined the cluster rejects an invocation without executing it, and the client tries another.
 
     If all nodes demand a token and the client has no credentials, invocations raise :class:`RpcError` with
-    UNAUTHENTICATED, which is also an :class:`OrbitTimeout`. A rejected token is retried until the timeout, because it
-    may be in rotation.
+    UNAUTHENTICATED, which is also an :class:`OrbitTimeout`. A token that cannot open the stream is retried until the
+    timeout, because it may be in rotation. One that is rejected on an open stream raises :class:`InvocationFailed`.
 
     Args:
         targets: The addresses of nodes, as a list or separated by commas.
         tls: TLS settings, with a client certificate if the nodes require one.
         security: Instead of ``tls``, to prove the cluster's shared secret too.
-        interceptors: Client interceptors for the stream to each node, for example to add a token.
+        interceptors: Client interceptors for the stream to each node. The function of a ``BearerToken`` runs for each
+            invocation, in its caller's context.
         settings: Timeouts and limits. ``LinkSettings.timeout`` is the default limit of an invocation.
 
     Example::
