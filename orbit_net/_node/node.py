@@ -25,7 +25,7 @@ from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.topology import read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
-from orbit_net._transports.common.auth.exposure import require_loopback
+from orbit_net._transports.common.auth.exposure import is_secured, require_loopback
 from orbit_net._transports.health import OrbitHealthService
 from orbit_net._transports.transactions.claims.client import ClaimClient, channels_for
 from orbit_net._transports.transactions.claims.service import ClaimService
@@ -127,7 +127,7 @@ class EmbeddedNode(Openable):
         self._folder = storage if isinstance(storage, DataFolder) else None
         self._has_shared_log = shared_log is not None
         self._listen = listen or peers[name]
-        self._needs_loopback = security is None and not insecure
+        self._needs_loopback = not (is_secured(security) or authenticate is not None or insecure)
         self._client = ClaimClient(topology, channels_for(topology.own, security))
         self._tasks = TaskOwner("a node")
         self._is_interrupted = False

@@ -28,7 +28,7 @@ from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
 
-SECRET = {"secrets": ["only for this example"]}
+SECRET = {"secrets": ["only for this example"], "trust_loopback": True}
 NODES = pb.RangeRequest(key=b"/orbit/default/nodes/", range_end=b"/orbit/default/nodes0")
 TOKEN = BearerToken("ann", allow_plaintext=True)
 DENIED = r"PERMISSION_DENIED.*directory\.protected"
@@ -245,8 +245,8 @@ async def test_members_lease_is_protected_before_it_has_a_key_and_members_write_
             await KvStub(member).put(pb.PutRequest(key=b"/orbit/x", lease=lease))
 
 
-async def test_clients_write_the_clusters_keys_by_default():
-    async with OrbitNode(lone_node()) as node, Channel(node.address) as channel:
+async def test_clients_write_the_clusters_keys_if_protection_is_off():
+    async with OrbitNode(lone_node(protected=False)) as node, Channel(node.address) as channel:
         await node.wait_ready()
         [registration] = (await KvStub(channel).range(NODES)).kvs
         await KvStub(channel).put(pb.PutRequest(key=b"/orbit/x", lease=registration.lease))
@@ -254,11 +254,11 @@ async def test_clients_write_the_clusters_keys_by_default():
 
 
 async def test_node_that_authenticates_warns_once_unless_its_key_space_is_restricted(caplog):
-    config, authenticate = lone_node(), BearerAuthentication(verify)
+    config, authenticate = lone_node(protected=False), BearerAuthentication(verify)
     for node, warnings in (
         (OrbitNode(config, authenticate=authenticate), 1),
         (OrbitNode(config), 0),
-        (OrbitNode(lone_node(protected=True), authenticate=authenticate), 0),
+        (OrbitNode(lone_node(), authenticate=authenticate), 0),
         (OrbitNode(lone_node(kind="static"), authenticate=authenticate), 0),
         (OrbitNode(replace(config, security=replace(config.security, authorize=repr)), authenticate=authenticate), 0),
     ):

@@ -77,7 +77,7 @@ async def test_without_trust_in_loopback_operators_must_authenticate(identity, n
 
 async def test_unprotected_node_warns_when_a_client_revokes_its_lease(caplog):
     with anyio.fail_after(HANG):
-        async with new_node("a", {}, secrets=[SECRET]) as node, Channel(node.address) as channel:
+        async with new_node("a", {}, trusted=["192.0.2.0/24"]) as node, Channel(node.address) as channel:
             await node.wait_ready()
             leases = LeaseStub(channel)
             own = await leases.lease_grant(pb.LeaseGrantRequest(ttl=60))
@@ -89,10 +89,17 @@ async def test_unprotected_node_warns_when_a_client_revokes_its_lease(caplog):
             assert "set directory.protected" in caplog.text
 
 
-@pytest.mark.parametrize(("trusts", "status"), [(True, "NOT_FOUND"), (False, "PERMISSION_DENIED")])
-async def test_embedded_key_space_warns_of_or_rejects_a_clients_member_change(trusts, status, monkeypatch, caplog):
-    monkeypatch.setattr(guard, "is_local", lambda peer: not trusts)
-    async with keyspace_cluster(security=ClusterSecurity(trust_loopback=trusts)) as cluster:
+@pytest.mark.parametrize(
+    ("security", "is_local", "status"),
+    [
+        (ClusterSecurity(), True, "NOT_FOUND"),
+        (ClusterSecurity(), False, "PERMISSION_DENIED"),
+        (ClusterSecurity(authorize=lambda _: None), False, "NOT_FOUND"),
+        (ClusterSecurity(trust_loopback=False), True, "PERMISSION_DENIED"),
+    ],
+)
+async def test_embedded_key_space_lets_only_operators_change_the_members(security, is_local, status, monkeypatch):
+    monkeypatch.setattr(guard, "is_local", lambda peer: is_local)
+    async with keyspace_cluster(security=security) as cluster:
         with pytest.raises(RpcError, match=status):
             await ClusterStub(cluster["a"].channel).member_remove(pb.MemberRemoveRequest(id=1))
-    assert ("is changing the Raft members" in caplog.text) == trusts

@@ -75,7 +75,7 @@ ALONE = {
 }
 """The value of each security key, and what a node does that has no other."""
 OTHER_KEYS = {
-    "node": "name namespace listen advertise data joins replace_damaged raft tags",
+    "node": "name namespace listen advertise data joins replace_damaged raft tags insecure",
     "directory": "kind endpoints prefix lease rebalance withdraw",
     "state": "postgres connections timeout",
     "server": "max_concurrent_streams max_receive_message max_request_memory max_header_list compression backlog "
@@ -189,12 +189,13 @@ async def test_combinations_on_a_node(site, outcome):
         (WARNS, {"hooks": {"authorize": str}, "services": [Echo()]}),
         (WARNS, {"security": {"trusted": ["127.0.0.1"]}, "authenticate": BearerAuthentication(bool)}),
         (WARNS, {"security": {"secrets": []}}),
-        (WARNS, {"security": {"secrets": ["${hush_cluster_secret}"]}}),
-        (WARNS, {"security": {"secrets": ["replace with 16 or more random bytes"]}}),
-        (WARNS, {"security": tls}),
-        (WARNS, {"security": {"client_verification": "optional"}}),
-        (WARNS, {"security": {"client_verification": "none"}, "environment": variable}),
-        (WARNS, {"security": secret, "web": proxy}),
+        (REFUSES, {"security": {"secrets": ["${hush_cluster_secret}"]}}),
+        (REFUSES, {"security": {"secrets": ["replace with 16 or more random bytes"]}}),
+        (REFUSES, {"security": tls}),
+        (REFUSES, {"security": {"client_verification": "optional"}}),
+        (REFUSES, {"security": {"client_verification": "none"}, "environment": variable}),
+        (WORKS, {"security": secret, "web": proxy}),
+        (WARNS, {"security": {**secret, "trust_loopback": True}, "web": proxy}),
         (WARNS, {"hooks": {"allow": bool}}),
         (WARNS, {"hooks": {"identify": lambda peer: None, "trusted": ["192.0.2.1"]}}),
         (REFUSES, {"security": secret, "environment": variable}),
@@ -316,7 +317,7 @@ async def test_tls_arguments(start, site, outcome):
         (WORKS, own),
         (WORKS, {**own, "ca": "ca.crt", "client_verification": "none"}),
         (WORKS, {**own, "ca": "ca.crt", "client_verification": "required"}),
-        (WARNS, {**own, "ca": "ca.crt"}),
+        (REFUSES, {**own, "ca": "ca.crt"}),
         (REFUSES, {**own, "client_verification": "optional"}),
         (REFUSES, {"ca": "ca.crt", "client_verification": "required"}),
         (REFUSES, {"private_key": "server.key"}),
@@ -326,7 +327,7 @@ async def test_tls_arguments(start, site, outcome):
     ]:
         assert await outcome(lambda given=given: start(tls=TlsConfig(**given))) == expected, given
     assert await outcome(start, f"https://{ANY_PORT}") == REFUSES
-    assert await outcome(start, tls=context_with_ca(ssl.CERT_NONE)) == WARNS
+    assert await outcome(start, tls=context_with_ca(ssl.CERT_NONE)) == REFUSES
     assert await outcome(start, tls=context_with_ca(ssl.CERT_REQUIRED)) == WORKS
 
 
@@ -361,12 +362,12 @@ async def test_adapters(site, outcome):
             server.start()
             server.stop(None).wait()
 
-    assert await outcome(start_grpclib, ssl.CERT_NONE) == WARNS
+    assert await outcome(start_grpclib, ssl.CERT_NONE) == REFUSES
     assert await outcome(start_grpclib, ssl.CERT_REQUIRED) == WORKS
     for expected, *arguments in [
         (WORKS, None, False),
         (WORKS, site.authority.pem, True),
-        (WARNS, site.authority.pem, False),
+        (REFUSES, site.authority.pem, False),
         (REFUSES, None, True),
         (REFUSES, None, False, [("grpc.authorization_policy_provider", 1)]),
         (REFUSES, None, False, None, True),

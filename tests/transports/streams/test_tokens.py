@@ -52,7 +52,7 @@ class Site:
         return self.users.get(token)
 
     def authorize(self, invocation):
-        self.authorized.append(current_identity())
+        self.authorized.append((current_identity(), invocation.method))
 
     async def invoke(self, request):
         self.ran.append(request.method)
@@ -82,7 +82,7 @@ async def test_users_of_a_client_that_was_opened_without_a_user_keep_their_ident
     names = ["ann", "bob", "ann", "bob"]
     async with serving() as site, connect(site.address, **credentials()) as client:
         assert [await invoke_as(name, client) for name in names] == names
-    assert site.authorized == names
+    assert site.authorized == [(name, "who") for name in names]
     assert site.verified == ["token-of-ann", "token-of-bob"]
     assert not any(b"token-of" in message for message in site.messages)
 
@@ -164,7 +164,7 @@ async def test_slow_provider_keeps_the_order_of_invocations():
             tasks.start_soon(invoke_as, "bob", client, "second")
             await until(lambda: asked[-1] == "bob")
             may_return.set()
-    assert site.ran == ["warm", "first", "second"]
+    assert site.authorized == [("bob", "warm"), ("ann", "first"), ("bob", "second")]
 
 
 async def test_provider_that_fails_or_hangs_fails_only_its_invocation():

@@ -19,7 +19,7 @@ from orbit_net._actors.node.configuration.sections import (
     TelemetrySettings,
 )
 from orbit_net._actors.node.configuration.sources import FILE_VARIABLE, read_settings
-from orbit_net._actors.node.configuration.unused import unused_keys, warn
+from orbit_net._actors.node.configuration.unused import unsafe_keys, unused_keys, warn
 from orbit_net._actors.settings import ActorSettings
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
@@ -133,6 +133,7 @@ class NodeConfig:
                     sections[section] = _section(section, settings.keys)
                 except ConfigurationError as error:
                     mistakes.append(_section_error(section, str(error), settings.keys))
+        mistakes += unsafe_keys(settings)
         trusted = settings.keys["security.trusted"]
         if trusted.place.startswith("$") and sections.get("security", False) is None:
             text = "security.trusted is set but empty, which would turn security off; give it a value, or unset it"

@@ -256,10 +256,11 @@ class SecuritySettings(_Section):
                 client_verification=self.client_verification,
                 minimum_version=self.minimum_version,
             )
-        elif self.client_verification == "required":
+        elif self.client_verification != "none":
             raise ConfigurationError(
-                "security.client_verification is 'required', but without security.certificate the node would serve "
-                "plaintext. Set that key or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, "
+                f"security.client_verification is {self.client_verification!r}, but without security.certificate the "
+                "node would serve plaintext. "
+                "Set that key or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, "
                 "leave client_verification out of it, and set $ORBIT_NET_SECURITY_CLIENT_VERIFICATION where TLS is used"
             )
         secret = ClusterSecret(*self.secrets) if self.secrets else None

@@ -5,7 +5,9 @@ merely unused gets a warning, whose text comes from here.
 
 These are errors:
 
-- ``client_verification = "required"`` or ``security.private_key``, without a certificate.
+- ``client_verification`` or ``security.private_key``, without a certificate.
+- ``client_verification = "none"`` that overrides its variable.
+- A placeholder such as ``${SECRET}`` in ``secrets``.
 - ``trust_loopback = false`` with loopback in ``trusted``, or with the Raft directory and no node identity.
 - ``ORBIT_NET_SECURITY_CLIENT_VERIFICATION=required``, if ``orbit-net serve`` runs a plain server without TLS.
 - A protection in ``[security]``, if the application of ``orbit-net serve`` builds its node without security or without
@@ -19,7 +21,7 @@ These get a warning:
 - ``authorize``, on a node that has your own services but neither ``authenticate`` nor an interceptor.
 - A certificate that does not name its node, if the node has peers and no other identity.
 - ``authenticate`` with loopback in ``trusted``.
-- A placeholder such as ``${SECRET}`` in ``secrets``, or a ``[security]`` with only ``secrets = []``.
+- A ``[security]`` with only ``secrets = []``.
 - ``minimum_version`` or ``directory.private_key``, without a certificate.
 - ``ClusterSecurity.tls`` of a service whose server has no ``tls=``.
 - A security variable that the file or the program overrides.
@@ -34,6 +36,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.node.configuration.access import has_foreign_certificate
+from orbit_net._actors.node.configuration.errors import ConfigIssue
 from orbit_net._actors.node.configuration.keys import KEYS
 from orbit_net._actors.node.configuration.sources import DEFAULT
 from orbit_net._transports.common.auth.cluster_security import (
@@ -52,7 +55,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.security")
 
-_NEED_CERTIFICATE: Final = ("security.password", "security.client_verification", "security.minimum_version")
+_NEED_CERTIFICATE: Final = ("security.password", "security.minimum_version")
 _OF_ETCD: Final = ("user", "password", "ca", "certificate", "private_key")
 _OF_WEB: Final = ("allowed_hosts", "cors_origins", "cors_credentials", "internal_services", "trusted_proxies")
 SECURITY_KEYS: Final = (
@@ -78,6 +81,17 @@ def changed_keys(settings: Settings) -> list[str]:
     return [name for name, value in values.items() if value != KEYS[name].default and (name, value) not in _WAIVERS]
 
 
+def unsafe_keys(settings: Settings) -> Iterator[ConfigIssue]:
+    """Yield an error for each value that would admit callers whom the settings seem to keep out."""
+    secrets, verification = settings.keys["security.secrets"], settings.keys["security.client_verification"]
+    if any(isinstance(secret, str) and _PLACEHOLDER.fullmatch(secret) for secret in secrets.value):
+        text = "security.secrets has a placeholder or an unexpanded variable, which anyone can guess: use random bytes"
+        yield ConfigIssue("security.secrets", text, secrets.place)
+    if verification.ignores_variable and verification.value == "none":
+        text = "security.client_verification is 'none', which overrides its environment variable: remove one of them"
+        yield ConfigIssue("security.client_verification", text, verification.place)
+
+
 def unused_keys(settings: Settings) -> Iterator[str]:
     """Describe the values that do not get from the file and the environment into a ``NodeConfig``."""
     keys = settings.keys
@@ -90,8 +104,6 @@ def unused_keys(settings: Settings) -> Iterator[str]:
         if keys[name].ignores_variable:
             yield f"${KEYS[name].variable} has no effect: {keys[name].place} sets {name}, and takes precedence"
     secrets = keys["security.secrets"]
-    if any(isinstance(secret, str) and _PLACEHOLDER.fullmatch(secret) for secret in secrets.value):
-        yield f"security.secrets ({secrets.place}) has a placeholder or an unexpanded variable, which anyone can guess"
     stated = [name for name in SECURITY_KEYS if name.startswith("security.") and keys[name].place != DEFAULT]
     if stated == ["security.secrets"] and not secrets.value:
         yield f"security.secrets ({secrets.place}) is empty, so it authenticates no node"

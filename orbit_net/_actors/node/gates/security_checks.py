@@ -9,7 +9,7 @@ from orbit_net._actors.node.configuration.unused import unused_settings, warn
 from orbit_net._actors.node.gates.proven_members import ProvenMembers
 from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
 from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca, trusts_loopback
-from orbit_net._transports.common.auth.exposure import require_loopback
+from orbit_net._transports.common.auth.exposure import is_secured, require_loopback
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def check_security(parts: NodeParts, given: NodeConfig, *, authenticates: bool, 
 
 async def check_exposure(config: NodeConfig) -> None:
     """Raise :class:`ConfigurationError` if a node would serve other machines without security, and not by choice."""
-    if config.security is None and not config.node.insecure:
+    if not (is_secured(config.security) or config.node.insecure):
         await require_loopback(
             config.listen,
             secure="set security.secrets or $ORBIT_NET_SECURITY_SECRETS",

@@ -200,11 +200,10 @@ def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
     if file := os.environ.get(_ROOTS):
         try:
             content = _read(file, "file", None)
-        except ConfigurationError as error:  # grpcio falls back too
-            _log.warning("ignoring %s and trusting the system's roots: %s", _ROOTS, error)
-        else:
-            # It replaces the system's roots, but not those that OpenSSL's own variables name.
-            return Roots(content, f"{_name(file)} of {_ROOTS}", openssl_paths())
+        except ConfigurationError as error:  # grpcio falls back to other roots, which trusts more servers than meant
+            raise ConfigurationError(f"{error}; correct ${_ROOTS}, or unset it to trust the system's roots") from None
+        # It replaces the system's roots, but not those that OpenSSL's own variables name.
+        return Roots(content, f"{_name(file)} of {_ROOTS}", openssl_paths())
     return Roots(None, "of the system", openssl_paths())
 
 

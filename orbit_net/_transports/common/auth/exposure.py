@@ -7,7 +7,15 @@ from functools import partial
 
 from orbit_net._base.aio.threads import look_up_apart
 from orbit_net._rpc.transport.sockets.address import TcpAddress, is_loopback, parse_address
+from orbit_net._transports.common.auth.cluster_security import ClusterSecurity, authenticates_nodes
 from orbit_net.errors import ConfigurationError
+
+
+def is_secured(security: ClusterSecurity | None) -> bool:
+    """Return whether there are security settings, and any of them protects a node from other machines."""
+    if security is None:
+        return False
+    return authenticates_nodes(security) or security.tls is not None or security.authorize is not None
 
 
 async def require_loopback(listen: str, *, secure: str, declare: str) -> None:
