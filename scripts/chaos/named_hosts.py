@@ -24,6 +24,7 @@ _FILE: Final = """\
 [node]
 name = "{name}"
 data = "{name}"
+insecure = true  # in a network namespace of its own
 
 [peers]
 {peers}

@@ -127,7 +127,9 @@ async def test_image_command_passes_its_health_check_and_exits_0_on_sigterm(tmp_
 
 def test_documented_docker_run_variables_give_a_valid_configuration():
     given = re.findall(r" -e (\w+)=([\w:]+)", PAGE.read_text("utf-8"))
-    config = NodeConfig.load(environment=image_environment() | dict(given))
+    [secret] = re.findall(r' -e (\w+)="\$\(openssl rand -hex 32\)"', PAGE.read_text("utf-8"))
+    config = NodeConfig.load(environment=image_environment() | dict(given) | {secret: "0f" * 32})
+    assert config.security.secret is not None  # without one, the node would not listen on the image's address
     assert config.address("0.0.0.0:50051").port == parse_target(config.listen).port
 
 

@@ -55,7 +55,6 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._rpc.interceptors.bearer import TokenProvider
     from orbit_net._transports.streams.call_order import Forwarding, Place
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.client import ClientStream, OutgoingCall, TlsConfig
@@ -372,7 +371,6 @@ class Link(Openable):
             self.settings.max_pending, self.settings.max_queued, self.settings.max_attempts
         )
         self._tokens = tokens = LinkTokens(interceptors, self._in_flight.queued_tokens)
-        self._fetching: anyio.Lock | None = None
         self._options: dict[str, Any] = {"tls": tls, "interceptors": tokens.interceptors, "connector": connector}
         self._own_timers = timers is None
         self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
@@ -597,11 +595,6 @@ class Link(Openable):
             pending.undelivered(refusal)
             await failure_checkpoint()
             return pending
-        if self._tokens.provider is not None and isinstance(content, Invocation):
-            await self._fetch_token(pending, self._tokens.provider)
-            if pending.over:
-                await failure_checkpoint()
-                return pending
         self._start(pending)
         try:
             await pending.event.wait()
@@ -610,19 +603,6 @@ class Link(Openable):
         if pending.error is not None:
             await failure_checkpoint()
         return pending
-
-    async def _fetch_token(self, pending: AwaitedInvocation, provider: TokenProvider) -> None:
-        """Give a request its caller's token, or fail it. One caller at a time, which keeps their order."""
-        if self._fetching is None:
-            self._fetching = anyio.Lock(fast_acquire=True)
-        try:
-            with anyio.CancelScope(deadline=pending.until):
-                async with self._fetching:
-                    pending.token = await provider()
-                return
-            pending.undelivered(OrbitTimeout("the token provider timed out; the invocation was not sent"))
-        except RpcError as error:
-            pending.undelivered(error)
 
     def _request(
         self, content: Content, until: float, target: Target | None, attempts: int, lease: int, *, idempotent: bool

@@ -148,7 +148,8 @@ async def test_client_with_a_token_changes_its_own_keys_and_leases_but_not_the_c
         if identity == "secret":
             return SECRET
         files = site.authority.issue(hosts=(*HOSTS, name)).write(tmp_path, name)
-        return {"client_verification": "required", **{key: str(at) for key, at in {**files, "ca": site.ca}.items()}}
+        paths = {key: str(at) for key, at in {**files, "ca": site.ca}.items()}
+        return {"client_verification": "required", "trust_loopback": True, **paths}
 
     tls = None if identity == "secret" else site.with_certificate()
     async with three_nodes(security_of) as nodes:

@@ -199,11 +199,11 @@ def config_of(name, peers, security):
         environment={},
         node={"name": name, "data": ":memory:"},
         peers=peers,
-        directory={"kind": "raft", "lease": 60},
+        directory={"kind": "raft", "lease": 60, "protected": False},
         raft={"election_timeout": [30.0, 60.0], "heartbeat_interval": 0.1},
         telemetry={"reflection": False, "channelz": False},
     )
-    return replace(config, security=security)
+    return replace(config, security=replace(security, trust_loopback=True))
 
 
 def test_authorization_matrix_covers_every_method_of_every_cluster_service():

@@ -350,8 +350,10 @@ async def test_server_of_embedded_services_needs_their_tls(site, outcome):
 
 async def test_adapters(site, outcome):
     async def start_grpclib(verify_mode):
-        async with GrpclibServer([]) as server:
-            await server.start("127.0.0.1", 0, ssl=context_with_ca(verify_mode))
+        server = GrpclibServer([])
+        await server.start("127.0.0.1", 0, ssl=context_with_ca(verify_mode))
+        server.close()
+        await server.wait_closed()
 
     def run_grpcio(roots, is_required, options=None, xds=False):
         pairs = [(site.server.key_pem(), site.server.chain)]

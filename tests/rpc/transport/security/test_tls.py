@@ -357,8 +357,8 @@ async def test_tls_server_name_with_underscore_still_needs_a_trusted_chain(named
     assert "unknown authority" in await outcome(named[0], site.for_client(server_name="my_app.svc.test"))
 
 
-async def test_default_roots_are_read_from_the_grpc_environment_variable(site, tmp_path, monkeypatch, caplog):
-    """The variable of gRPC counts without ``ca``, beside OpenSSL's; a missing file draws a warning."""
+async def test_default_roots_are_read_from_the_grpc_environment_variable(site, tmp_path, monkeypatch):
+    """The variable of gRPC counts without ``ca``, beside OpenSSL's; a missing file is an error."""
     monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(site.ca))
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
     async with Channel("https://127.0.0.1:1") as channel:
@@ -367,10 +367,11 @@ async def test_default_roots_are_read_from_the_grpc_environment_variable(site, t
     assert "unknown authority" in await outcome(site.for_server(), TlsConfig(ca=site.stranger.pem))
     monkeypatch.setenv("SSL_CERT_FILE", str(site.ca))
     (tmp_path / "stranger").write_bytes(site.stranger.pem)
-    for name in ("stranger", "missing"):
-        monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(tmp_path / name))
-        assert await outcome(site.for_server(), TlsConfig()) == "ok"
-    assert "ignoring GRPC_DEFAULT_SSL_ROOTS_FILE_PATH" in caplog.text
+    monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(tmp_path / "stranger"))
+    assert await outcome(site.for_server(), TlsConfig()) == "ok"
+    monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(tmp_path / "missing"))
+    with pytest.raises(ConfigurationError, match=r"cannot be read.*GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"):
+        Channel("https://127.0.0.1:1")
 
 
 @pytest.mark.parametrize("option", ["certificate", "private_key", "ca"])
