@@ -330,7 +330,12 @@ class Invoker:
                 place.attempts += 1
                 if observed.actors is not None:
                     emit_retry(invocation, attempts, last)
+                # A retry keeps its token, unless that could not even open a stream: it may be in rotation.
+                link = place.route[1]
+                needs_token = place.token and link is not None and link.has_rejected(place.token)
                 await self._pause(place, self._retry_delay(attempts, pending), until)
+                if needs_token and anyio.current_time() < until:
+                    await self._fetch_token(place, invocation, via, until)
                 now = anyio.current_time()
         finally:
             last = outcome = None  # break the reference cycle through the error's traceback

@@ -769,6 +769,10 @@ class NodeLink(Link):
         has_credentials = self._options["interceptors"] or self.settings.channel.authenticate is not None
         return self._rejection is Status.UNAUTHENTICATED and not (has_credentials or self.connections)
 
+    def has_rejected(self, token: str) -> bool:
+        """Return whether the peer has refused to open the latest stream with this bearer token."""
+        return self._rejection is Status.UNAUTHENTICATED and token == self._tokens.of_stream
+
     def retire_failed(self) -> None:
         """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""
         self._retire(HopFailed(f"{self._name}{UNDRAINED}"))
