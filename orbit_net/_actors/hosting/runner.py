@@ -9,6 +9,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.strict_json import write_json
 from orbit_net._transports.streams.chain import WaitChain, calling
 from orbit_net._transports.streams.failure import failure_of, is_declared, refusal
+from orbit_net._transports.streams.guarantees import check_needs_no_state
 from orbit_net._transports.streams.reply_to import LOST
 from orbit_net.model import InvocationFailure, InvocationValue
 
@@ -126,6 +127,7 @@ class PlainRunner:
         calling.set(waiting)
         result: InvocationResult
         try:
+            check_needs_no_state(turn.invocation)  # the caller's version of the class may be durable
             # Arguments are parsed here, not on arrival: queued JSON text takes a tenth of the memory.
             positional, named = activation.actor_type.bind(turn.invocation)
             value = await getattr(self._actor, method)(*positional, **named)

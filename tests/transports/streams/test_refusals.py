@@ -9,6 +9,7 @@ import pytest
 from orbit_net.actors import Actor, LinkSettings, OrbitConnectionService, connect
 from orbit_net.errors import ConfigurationError, ConnectionLost, InvocationFailed
 from orbit_net.model import NodeId
+from orbit_net.node import NodeConfig, OrbitNode
 from orbit_net.server import Server, current_call
 from support.timeouts import HANG
 
@@ -74,3 +75,20 @@ async def test_typed_call_is_not_run_again_after_a_lost_connection():
         with pytest.raises(ConnectionLost, match="may have been applied"):
             await client.actor(Shop, "1").charge(30)
     assert len(ran) == 1
+
+
+class PlainShop:
+    def __init__(self, reference):
+        pass
+
+    async def charge(self, amount):
+        return amount
+
+
+async def test_node_whose_class_is_not_durable_refuses_an_idempotency_key():
+    node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"}))
+    node.register(PlainShop, name="Shop")
+    async with node, connect(node.address) as client:
+        with pytest.raises(InvocationFailed, match="not run: it has an idempotency key"):
+            await client.actor(Shop, "1", idempotency_key="order-1").charge(30)
+        assert await client.actor(Shop, "1").charge(30) == 30
