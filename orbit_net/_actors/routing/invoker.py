@@ -43,6 +43,8 @@ from orbit_net._transports.streams.reply_to import (
     SAVE_IN_DOUBT,
     STALE,
 )
+from orbit_net._transports.streams.sizes import WIDEST, oversized_result
+from orbit_net._transports.streams.tokens import provider_of
 from orbit_net.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -109,6 +111,7 @@ class Invoker:
         self.settings = settings
         self._links = links
         self._random = random
+        self._token_provider = provider_of(links.channels.interceptors)
         self._here = here
         self._deadlocks = deadlocks
         self._nested_ends: BoundedDict[AddressableReference, float] = BoundedDict(_MAX_CALLEES)
@@ -181,6 +184,9 @@ class Invoker:
                 place = kept or Place()
                 if is_new:
                     place.enter(self._line_of(invocation, via))
+                if self._token_provider is not None and not place.token and self._running:
+                    await self._fetch_token(place, invocation, via, until)
+                    now = timers.now()
             else:
                 # Most local calls end here, without ever needing a line: see "Calls without a line" in call_order.
                 alone = self._alone[reference] = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
@@ -195,7 +201,7 @@ class Invoker:
                     raise
                 result = alone.content
                 limit = self.settings.max_message
-                if alone.place is None and type(result) is InvocationValue and len(result.value) <= limit:
+                if alone.place is None and type(result) is InvocationValue and len(result.value) * WIDEST <= limit:
                     del self._alone[reference]
                     timers.cancel(alone.timer)
                     return result.value
@@ -213,6 +219,19 @@ class Invoker:
                 if wait is not None:
                     self._deadlocks.remove(wait)
                 caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, now)
+
+    async def _fetch_token(self, place: Place, invocation: Invocation, via: Sequence[NodeId], until: float) -> None:
+        """Get the caller's bearer token, unless the actor is local. Later invocations of the actor wait meanwhile."""
+        assert self._token_provider is not None
+        route = self._cached_route(invocation.reference, via, 0)
+        if route is not None and route[1] is None:
+            return
+        place.line_up()
+        with anyio.CancelScope(deadline=until):
+            place.token = await self._token_provider()
+            return
+        text = "timed out and was not executed: the token provider has not returned"
+        raise OrbitTimeout(f"{invocation.reference}.{invocation.method} {text}")
 
     def _route_if_alone(self, invocation: Invocation) -> Route | None:
         """Return the route of an invocation of a local actor, if it would be the only one in the actor's line."""
@@ -311,7 +330,12 @@ class Invoker:
                 place.attempts += 1
                 if observed.actors is not None:
                     emit_retry(invocation, attempts, last)
+                # A retry keeps its token, unless that could not even open a stream: it may be in rotation.
+                link = place.route[1]
+                needs_token = place.token and link is not None and link.has_rejected(place.token)
                 await self._pause(place, self._retry_delay(attempts, pending), until)
+                if needs_token and anyio.current_time() < until:
+                    await self._fetch_token(place, invocation, via, until)
                 now = anyio.current_time()
         finally:
             last = outcome = None  # break the reference cycle through the error's traceback
@@ -431,9 +455,8 @@ class Invoker:
             if line.sent > 1:
                 line.note_result(pending.source or self.node_id, self._links.timers.now(), is_detour=is_detour)
             # Apply the remote size limit, so that a method does not start failing when its actor moves.
-            if place.route[1] is None and len(value.value) > (limit := self.settings.max_message):
-                reason = f"the result of {len(value.value)} bytes exceeds max_message ({limit})"
-                pending.content = InvocationFailure(reason, PLATFORM)
+            if place.route[1] is None:
+                pending.content = oversized_result(value.value, self.settings.max_message) or value
         elif pending.error is not None:
             self._note_error(place.route, pending.error)
         elif pending.fault in INTERRUPTIONS:

@@ -111,6 +111,9 @@ class NodeSettings(_Section):
     )
     raft: bool = key(Flag(), "run Raft with the peers even if the directory does not need it", default=False)
     tags: Mapping[str, str] = key(Table(Text()), "labels used for load balancing and actor placement", factory=dict)
+    insecure: bool = key(
+        Flag(), "listen beyond loopback without `[security]`, where any host can then act as a node", default=False
+    )
 
     def __post_init__(self) -> None:
         _Section.__post_init__(self)
@@ -151,10 +154,11 @@ class DirectorySettings(_Section):
     rebalance: bool = key(
         Flag(), "with `raft` or `etcd`, hand durable actors to a node that joins or returns", default=True
     )
-    protected: bool = key(
+    protected: bool | None = key(
         Flag(),
-        "keep clients from writing the cluster's own keys and leases in the built-in key space; needs `[security]`",
-        default=False,
+        "keep clients from writing the cluster's own keys and leases in the built-in key space; "
+        "default: true if the node authenticates by a secret or a certificate",
+        None,
     )
     withdraw: bool = key(
         Flag(),
@@ -228,8 +232,11 @@ class SecuritySettings(_Section):
         "networks whose hosts are trusted without authentication",
         (),
     )
-    trust_loopback: bool = key(
-        Flag(), "callers on the node's machine are operators; turn it off behind a local proxy or sidecar", default=True
+    trust_loopback: bool | None = key(
+        Flag(),
+        "callers on the node's machine, or behind a proxy there, are operators; "
+        "default: false if the node authenticates by a secret or a certificate",
+        None,
     )
 
     def cluster_security(self) -> ClusterSecurity | None:
@@ -237,7 +244,7 @@ class SecuritySettings(_Section):
 
         Raises :class:`ConfigurationError` if they are invalid.
         """
-        if self == SecuritySettings():
+        if self in (SecuritySettings(), SecuritySettings(trust_loopback=True)):
             return None
         tls = None
         if self.certificate is not None or self.ca is not None or self.private_key is not None:
@@ -249,10 +256,11 @@ class SecuritySettings(_Section):
                 client_verification=self.client_verification,
                 minimum_version=self.minimum_version,
             )
-        elif self.client_verification == "required":
+        elif self.client_verification != "none":
             raise ConfigurationError(
-                "security.client_verification is 'required', but without security.certificate the node would serve "
-                "plaintext. Set that key or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, "
+                f"security.client_verification is {self.client_verification!r}, but without security.certificate the "
+                "node would serve plaintext. "
+                "Set that key or $ORBIT_NET_SECURITY_CERTIFICATE. To use one file with and without TLS, "
                 "leave client_verification out of it, and set $ORBIT_NET_SECURITY_CLIENT_VERIFICATION where TLS is used"
             )
         secret = ClusterSecret(*self.secrets) if self.secrets else None

@@ -5,11 +5,14 @@ merely unused gets a warning, whose text comes from here.
 
 These are errors:
 
-- ``client_verification = "required"`` or ``security.private_key``, without a certificate.
+- ``client_verification`` or ``security.private_key``, without a certificate.
+- ``client_verification = "none"`` that overrides its variable.
+- A placeholder such as ``${SECRET}`` in ``secrets``.
 - ``trust_loopback = false`` with loopback in ``trusted``, or with the Raft directory and no node identity.
 - ``ORBIT_NET_SECURITY_CLIENT_VERIFICATION=required``, if ``orbit-net serve`` runs a plain server without TLS.
 - A protection in ``[security]``, if the application of ``orbit-net serve`` builds its node without security or without
   the demanded TLS.
+- A ``ca`` without ``client_verification``, unless the node has another means to authenticate its peers.
 
 These get a warning:
 
@@ -18,9 +21,8 @@ These get a warning:
 - ``authorize``, on a node that has your own services but neither ``authenticate`` nor an interceptor.
 - A certificate that does not name its node, if the node has peers and no other identity.
 - ``authenticate`` with loopback in ``trusted``.
-- A placeholder such as ``${SECRET}`` in ``secrets``, or a ``[security]`` with only ``secrets = []``.
+- A ``[security]`` with only ``secrets = []``.
 - ``minimum_version`` or ``directory.private_key``, without a certificate.
-- A server's ``ca`` without ``client_verification``, which can be ``"none"`` if the ``ca`` is only for channels.
 - ``ClusterSecurity.tls`` of a service whose server has no ``tls=``.
 - A security variable that the file or the program overrides.
 - etcd's credentials without etcd, ``directory.protected`` without a key space, or access keys of ``[web]`` without
@@ -33,16 +35,15 @@ import logging
 import re
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._actors.node.configuration.access import has_foreign_certificate
+from orbit_net._actors.node.configuration.errors import ConfigIssue
 from orbit_net._actors.node.configuration.keys import KEYS
 from orbit_net._actors.node.configuration.sources import DEFAULT
-from orbit_net._rpc.transport.security.credentials import own_names
-from orbit_net._rpc.transport.security.tls import UNSTATED_NONE
-from orbit_net._rpc.transport.sockets.certificate import Certificate
 from orbit_net._transports.common.auth.cluster_security import (
     authenticates_nodes,
-    certifies,
     includes_loopback,
     node_uri,
+    trusts_loopback,
 )
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.security")
 
-_NEED_CERTIFICATE: Final = ("security.password", "security.client_verification", "security.minimum_version")
+_NEED_CERTIFICATE: Final = ("security.password", "security.minimum_version")
 _OF_ETCD: Final = ("user", "password", "ca", "certificate", "private_key")
 _OF_WEB: Final = ("allowed_hosts", "cors_origins", "cors_credentials", "internal_services", "trusted_proxies")
 SECURITY_KEYS: Final = (
@@ -63,6 +64,7 @@ SECURITY_KEYS: Final = (
     *(f"web.{name}" for name in _OF_WEB),
 )
 """The keys that decide who gets access."""
+_WAIVERS: Final = (("directory.protected", False), ("security.trust_loopback", True))
 _PLACEHOLDER: Final = re.compile(r"\$\{\w+(:?[-?].*)?\}|\$\(.+\)|\$[A-Z_]+|\{\{.+\}\}|replace with .+")
 """A variable that a shell or template was meant to expand, or the manual's sample of a secret."""
 
@@ -74,8 +76,20 @@ def warn(texts: Iterable[str]) -> None:
 
 
 def changed_keys(settings: Settings) -> list[str]:
-    """Return the security keys that do not have their default value."""
-    return [name for name in SECURITY_KEYS if settings.keys[name].value != KEYS[name].default]
+    """Return the security keys that have neither their default value, nor one that only waives a protection."""
+    values = {name: settings.keys[name].value for name in SECURITY_KEYS}
+    return [name for name, value in values.items() if value != KEYS[name].default and (name, value) not in _WAIVERS]
+
+
+def unsafe_keys(settings: Settings) -> Iterator[ConfigIssue]:
+    """Yield an error for each value that would admit callers whom the settings seem to keep out."""
+    secrets, verification = settings.keys["security.secrets"], settings.keys["security.client_verification"]
+    if any(isinstance(secret, str) and _PLACEHOLDER.fullmatch(secret) for secret in secrets.value):
+        text = "security.secrets has a placeholder or an unexpanded variable, which anyone can guess: use random bytes"
+        yield ConfigIssue("security.secrets", text, secrets.place)
+    if verification.ignores_variable and verification.value == "none":
+        text = "security.client_verification is 'none', which overrides its environment variable: remove one of them"
+        yield ConfigIssue("security.client_verification", text, verification.place)
 
 
 def unused_keys(settings: Settings) -> Iterator[str]:
@@ -90,8 +104,6 @@ def unused_keys(settings: Settings) -> Iterator[str]:
         if keys[name].ignores_variable:
             yield f"${KEYS[name].variable} has no effect: {keys[name].place} sets {name}, and takes precedence"
     secrets = keys["security.secrets"]
-    if any(isinstance(secret, str) and _PLACEHOLDER.fullmatch(secret) for secret in secrets.value):
-        yield f"security.secrets ({secrets.place}) has a placeholder or an unexpanded variable, which anyone can guess"
     stated = [name for name in SECURITY_KEYS if name.startswith("security.") and keys[name].place != DEFAULT]
     if stated == ["security.secrets"] and not secrets.value:
         yield f"security.secrets ({secrets.place}) is empty, so it authenticates no node"
@@ -115,16 +127,12 @@ def unused_settings(config: NodeConfig, *, serves_keyspace: bool) -> Iterator[st
 
 
 def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
-    tls = security.tls
-    if not authenticates_nodes(security):
-        if tls is not None and tls.ca is not None and tls.client_verification is UNSTATED_NONE:
-            yield "security.ca verifies no client, so anyone is admitted: set security.client_verification"
-        if security.allow is not None:
-            yield "ClusterSecurity.allow has no effect: no peer can authenticate as a node"
+    if security.allow is not None and not authenticates_nodes(security):
+        yield "ClusterSecurity.allow has no effect: no peer can authenticate as a node"
     if security.identify is not None and security.trusted:
         yield "security.trusted admits no node, because ClusterSecurity.identify alone decides"
     has_local_proxy = config.web is not None and includes_loopback(config.web.trusted_proxies)
-    if has_local_proxy and security.trust_loopback and security.authorize is None:
+    if has_local_proxy and trusts_loopback(security) and security.authorize is None:
         yield (
             "web.trusted_proxies names a proxy on this machine, whose clients all count as operators: "
             "set security.trust_loopback = false"
@@ -134,10 +142,7 @@ def _unused_security(config: NodeConfig, security: ClusterSecurity) -> Iterator[
 def _foreign_certificate(config: NodeConfig, security: ClusterSecurity) -> Iterator[str]:
     """Describe a certificate that is the node's only means to authenticate, and does not name the node."""
     has_peers = config.directory.kind == "etcd" or any(name != config.node_id.key for name in config.peers)
-    if not has_peers or security.tls is None or security.secret or security.identify or security.trusted:
-        return
-    names = own_names(security.tls)
-    if names is not None and not certifies(Certificate(b"", {"subjectAltName": names}), config.node_id):
+    if has_peers and not security.trusted and has_foreign_certificate(config):
         yield (
             "security.certificate does not name this node, so its peers will reject it and cannot reach its actors: "
             f"use one with the URI {node_uri(config.node_id)}, or set security.secrets"

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._actors.node.configuration.unused import unused_settings, warn
 from orbit_net._actors.node.gates.proven_members import ProvenMembers
 from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
-from orbit_net._transports.common.auth.cluster_security import authenticates_nodes
+from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca, trusts_loopback
+from orbit_net._transports.common.auth.exposure import is_secured, require_loopback
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from orbit_net._actors.node.configuration.config import NodeConfig
     from orbit_net._actors.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
     from orbit_net.server import ServerStream
@@ -29,16 +31,21 @@ def gate_of_node(parts: NodeParts, authenticate: Interceptor[ServerStream[Any, A
     return gate
 
 
-def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services: list[str]) -> None:
-    """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out."""
+def check_security(parts: NodeParts, given: NodeConfig, *, authenticates: bool, unguarded_services: list[str]) -> None:
+    """Warn of unused security settings. Raises :class:`ConfigurationError` if the node would lock itself out.
+
+    ``given`` is the configuration as the program has passed it, before any default was filled in.
+    """
     config = parts.config
     security = config.security
-    if config.directory.kind == "raft" and security and not (security.trust_loopback or authenticates_nodes(security)):
+    check_uses_ca(security)
+    is_locked_out = security is not None and not (trusts_loopback(security) or authenticates_nodes(security))
+    if config.directory.kind == "raft" and is_locked_out:
         raise ConfigurationError(
             "security.trust_loopback is false, so the node must authenticate to its own key space: "
             "set security.secrets, or security.client_verification"
         )
-    warn(unused_settings(config, serves_keyspace=config.has_raft and parts.state_machine is None))
+    warn(unused_settings(given, serves_keyspace=config.has_raft and parts.state_machine is None))
     if security is None:
         return
     if security.authorize is not None and unguarded_services:
@@ -46,6 +53,16 @@ def check_security(parts: NodeParts, *, authenticates: bool, unguarded_services:
         warn([f"authorize is not called for your own services ({names}): pass authenticate= or interceptors="])
     if authenticates:
         warn_of_trusted_loopback(security)
+
+
+async def check_exposure(config: NodeConfig) -> None:
+    """Raise :class:`ConfigurationError` if a node would serve other machines without security, and not by choice."""
+    if not (is_secured(config.security) or config.node.insecure):
+        await require_loopback(
+            config.listen,
+            secure="set security.secrets or $ORBIT_NET_SECURITY_SECRETS",
+            declare="set node.insecure or $ORBIT_NET_NODE_INSECURE to true",
+        )
 
 
 def warn_if_unprotected(parts: NodeParts) -> None:

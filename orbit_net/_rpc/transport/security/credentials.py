@@ -191,18 +191,19 @@ def _roots_of(config: TlsConfig, seen: Seen | None) -> Roots:
         pem = _read(config.ca, "ca", seen)
         roots = Roots(pem, _name(config.ca))
         if contains_der(pem):
-            _log.warning("the ca %s holds a CRL or certificate in DER, which is ignored: convert it to PEM", roots.name)
+            raise ConfigurationError(f"the ca {roots.name} holds a CRL or certificate in DER: convert it to PEM")
         if contains_unread_crl(pem):
-            _log.warning("the ca %s holds a CRL that is ignored: write it as PEM in ASCII, without quotes", roots.name)
+            raise ConfigurationError(
+                f"the ca {roots.name} holds a CRL that cannot be read: write it as PEM in ASCII, without quotes"
+            )
         return roots
     if file := os.environ.get(_ROOTS):
         try:
             content = _read(file, "file", None)
-        except ConfigurationError as error:  # grpcio falls back too
-            _log.warning("ignoring %s and trusting the system's roots: %s", _ROOTS, error)
-        else:
-            # It replaces the system's roots, but not those that OpenSSL's own variables name.
-            return Roots(content, f"{_name(file)} of {_ROOTS}", openssl_paths())
+        except ConfigurationError as error:  # grpcio falls back to other roots, which trusts more servers than meant
+            raise ConfigurationError(f"{error}; correct ${_ROOTS}, or unset it to trust the system's roots") from None
+        # It replaces the system's roots, but not those that OpenSSL's own variables name.
+        return Roots(content, f"{_name(file)} of {_ROOTS}", openssl_paths())
     return Roots(None, "of the system", openssl_paths())
 
 
@@ -479,7 +480,7 @@ class Credentials:
         elif self._context.verify_mode == ssl.CERT_NONE:
             with suppress(NotImplementedError):  # truststore's context
                 if 0 < self._context.cert_store_stats()["x509"] <= _MAX_OWN_CAS:
-                    return "set the SSLContext's verify_mode to ssl.CERT_REQUIRED"
+                    return "set the SSLContext's verify_mode to ssl.CERT_REQUIRED, or load no CA into it"
         return None
 
     def _offer(self, alpn: tuple[str, ...]) -> None:
