@@ -116,8 +116,10 @@ def test_2pc_participant_votes_no_and_logs_nothing_if_an_operation_cannot_be_app
         ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "crash")], A),
         ("Account/a failed; the cause is in the log of its node", [TransactionOperation("1", A, "full disk")], A),
         (
-            "Account/a failed: Account.apply() returned a state that would not come back from JSON as it is: "
-            "Object of type set is not JSON serializable",
+            (
+                "Account/a failed: Account.apply() returned a state that would not come back from JSON as it is: "
+                "Object of type set is not JSON serializable"
+            ),
             [TransactionOperation("1", A, "odd")],
             A,
         ),
