@@ -43,6 +43,11 @@ class RemoteStore:
         await self._request(lambda: None, StorageError, StorageError)
         return await self.memory.due(until, after=after, limit=limit)
 
+    async def scan(self, *, after="", limit):
+        """Return records in order."""
+        await self._request(lambda: None, StorageError, StorageError)
+        return await self.memory.scan(after=after, limit=limit)
+
     def _apply(self, writes):
         try:
             versions = self.memory.apply(writes)
