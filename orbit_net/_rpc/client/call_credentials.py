@@ -66,8 +66,6 @@ class AuthContext:
 class CredentialsInterceptor(ABC):
     """A client interceptor that only adds credentials. Unlike others, it also runs for health and load watches."""
 
-    _side = "client"
-
     @abstractmethod
     async def __call__(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
         """Add the credentials to ``call``, then run the next interceptor."""
@@ -105,6 +103,8 @@ class CallCredentials(CredentialsInterceptor):
             threads as anyio's default limiter allows, but takes none of that limiter's tokens.
         allow_plaintext: Also send the metadata without TLS. By default such a call fails with UNAUTHENTICATED.
     """
+
+    _side = "client"
 
     def __init__(
         self,

@@ -38,6 +38,8 @@ class BearerToken(CredentialsInterceptor):
     never appears in errors or logs, and is never indexed by HPACK (RFC 7541 §7.1.3).
     """
 
+    _side = "client"
+
     def __init__(self, token: str | Callable[[], Awaitable[str]], *, allow_plaintext: bool = False) -> None:
         if isinstance(token, str) and not is_token(token):
             text = "the bearer token is empty, or has whitespace or a character outside ASCII"
