@@ -4,6 +4,7 @@ The arguments are the event loop, ``old`` or ``new``, and the example's own. The
 file ``cut NODE`` exists, Raft's messages from and to that node are lost.
 """
 
+import os
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -24,7 +25,7 @@ class PartitionedTransport(GrpcRaftTransport):
 
 
 def main(loop, version, *arguments):
-    sys.path.insert(0, str(EXAMPLE))
+    sys.path.insert(0, os.environ.get("EXAMPLE", str(EXAMPLE)))  # that of an earlier release
     import database
     import manage
     import replica

@@ -84,7 +84,7 @@ class Cluster:
         self.addresses = {name: f"127.0.0.1:{port}" for name, port in zip(NAMES, free_ports(5), strict=True)}
         self.processes = {}
         self.trees = {}
-        """For the nodes that run an earlier release, the folder with its package."""
+        """For the nodes that run an earlier release, the folder with its package and its example."""
         self.members = ["a"]
         self.version = "old"
         self.kinds = ["get", "add", "add"]
@@ -104,7 +104,9 @@ class Cluster:
     def spawn(self, name, arguments):
         with Path(f"{name}.log").open("ab") as log:
             command = [sys.executable, "-P", counters_node.__file__, self.loop, self.version, *arguments]
-            environment = os.environ | ({"PYTHONPATH": str(self.trees[name])} if self.trees.get(name) else {})
+            environment = dict(os.environ)
+            if tree := self.trees.get(name):
+                environment |= {"PYTHONPATH": str(tree), "EXAMPLE": str(tree / "docs/examples/counters")}
             self.processes[name] = subprocess.Popen(command, stderr=log, env=environment)
 
     def start(self, *names):
@@ -426,7 +428,7 @@ def test_node_listens_at_another_address_than_it_advertises(example):
 @pytest.mark.release
 @pytest.mark.timeout(400)
 def test_cluster_survives_an_upgrade_from_0_12_0_and_a_rollback_with_lost_disks(example, tmp_path):
-    old = check_out("798a1f5d", tmp_path / "0.12.0")
+    old = check_out("798a1f5d", tmp_path / "0.12.0", "docs/examples/counters")
 
     async def restart(name, tree, *, loses_disk=False):
         cluster.kill(name)
