@@ -334,7 +334,7 @@ async def test_tls_arguments(start, site, outcome):
 @pytest.mark.parametrize("start", [start_server, start_asgi, start_blocking])
 async def test_web_and_interceptor_arguments(start, outcome):
     assert await outcome(start, web=WebSettings(internal_services=["etcdserverpb.KV"])) == WORKS
-    assert await outcome(start, web=WebSettings(internal_services=["shop.Admin"])) == WARNS
+    assert await outcome(lambda: start(web=WebSettings(internal_services=["shop.Admin"]))) == REFUSES
     assert await outcome(start, web=WebSettings(cors_credentials=True)) == WARNS
     assert await outcome(lambda: start(interceptors=[BearerAuthentication(bool, exempt=["Check"])])) == WARNS
     settings = ServerSettings(connections=ConnectionLimits(per_peer=1))

@@ -104,6 +104,11 @@ class WebSettings:
         self._check_names(
             "internal_services", _SERVICE.fullmatch, "a list of full service names like 'etcdserverpb.KV'"
         )
+        for name in self.internal_services:
+            if not f"/{name}".startswith(_INTERNAL):
+                raise ConfigurationError(
+                    f"WebSettings.internal_services does not hide {name}: it only opens a node's own services"
+                )
         self._check_names("allowed_hosts", _HOST.fullmatch, "a list of names like 'shop.example': lower case, no port")
         self._check_names("trusted_proxies", _is_network, "a list of IP addresses or networks like '10.0.0.0/8'")
         for name in ("cors_credentials", "json_defaults", "json_proto_names", "json_strict", "access_log"):
@@ -162,9 +167,6 @@ def warn_of_unused(settings: WebSettings) -> None:
     """Log the access settings that have no effect."""
     if settings.cors_credentials and not settings.cors_origins:
         _log.warning("WebSettings.cors_credentials has no effect without cors_origins")
-    for name in settings.internal_services:
-        if not f"/{name}".startswith(_INTERNAL):
-            _log.warning("WebSettings.internal_services does not hide %s: it only opens a node's own services", name)
 
 
 def is_closed(settings: WebSettings, path: str) -> bool:
