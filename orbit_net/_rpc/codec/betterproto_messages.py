@@ -46,7 +46,7 @@ def own_bytes(message: Any) -> bytes | None:
     if is_strict(type(message)):
         return None
     try:
-        # The first attempt may have consumed an iterator, and its elements would be missing without an error.
+        # betterproto2 would consume an iterator, and its elements would be missing from the next encoding.
         return None if _has_iterator(message) else bytes(message.SerializeToString())
     except Exception:  # noqa: BLE001 - the caller's error is better: it names the field
         return None

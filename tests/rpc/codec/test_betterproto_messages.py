@@ -75,8 +75,8 @@ def test_message_that_betterproto2_rejects_too_gets_an_error_with_the_field(code
 
 
 @CODECS
-def test_iterator_that_the_first_attempt_consumed_is_not_sent_as_empty(codec):
-    with pytest.raises(EncodeError, match=r"Query\.offset"):
+def test_iterator_is_refused_also_beside_a_value_that_only_betterproto_encodes(codec):
+    with pytest.raises(EncodeError, match=r"Query\.more"):
         codec.encode(Query(more=iter([Query()]), offset=None), Query)
 
 
