@@ -12,6 +12,7 @@ from anyio.lowlevel import checkpoint
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._transports.raft.key_value import store as keyvalue
 from orbit_net.errors import EncodeError, ProposalDropped
+from orbit_net.keyspace import Keyspace
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
 from support.raft_in_memory import CONFIG, A, ForwardingTransport, memory_cluster
 
@@ -62,6 +63,12 @@ async def test_command_that_a_plain_store_would_ignore_is_refused(value):
         with pytest.raises(EncodeError, match="would ignore it"):
             await node.propose(UserCommand(value))
         assert node.status().last_index == last_index
+
+
+async def test_command_that_a_key_space_would_ignore_is_refused():
+    async with node_with(Keyspace()) as node:
+        with pytest.raises(EncodeError, match="would ignore it"):
+            await node.propose(UserCommand("ping"))
 
 
 async def test_store_with_its_own_apply_gets_its_own_commands():

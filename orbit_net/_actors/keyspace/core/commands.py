@@ -43,6 +43,11 @@ def encode_request(request: KeyspaceRequest) -> UserCommand:
     return UserCommand(f"{_NAMES[kind]}:{b64encode(_codec.encode(request, kind)).decode()}")
 
 
+def is_request(command: UserCommand) -> bool:
+    """Return whether a command has the name of a key space request, without decoding it."""
+    return type(command.value) is str and command.value[: command.value.find(":")] in _TYPES
+
+
 def decode_request(command: RaftCommand) -> KeyspaceRequest | None:
     """Return the request in a command, or None if it is not a key space command.
 

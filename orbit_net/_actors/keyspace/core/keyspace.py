@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.commands import decode_request
+from orbit_net._actors.keyspace.core.commands import decode_request, is_request
 from orbit_net._actors.keyspace.core.errors import LEASE_NOT_FOUND
 from orbit_net._actors.keyspace.core.execution import Execution, complete
 from orbit_net._actors.keyspace.core.leases import Leases
@@ -15,6 +15,7 @@ from orbit_net._actors.keyspace.core.mvcc import STEP, MvccStore
 from orbit_net._actors.keyspace.core.range_query import read_range
 from orbit_net._actors.keyspace.core.snapshot import read_parts, write_parts
 from orbit_net._base.public import set_module
+from orbit_net.errors import EncodeError
 from orbit_net.proto.etcdserverpb import (
     CompactionRequest,
     CompactionResponse,
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.keyspace.core.commands import KeyspaceRequest
     from orbit_net._actors.keyspace.core.execution import Steps
-    from orbit_net._transports.raft.commands import RaftCommand
+    from orbit_net._transports.raft.commands import RaftCommand, UserCommand
     from orbit_net.proto.etcdserverpb import RangeRequest, RangeResponse, TxnResponse
     from orbit_net.proto.mvccpb import KeyValue
 
@@ -126,6 +127,13 @@ class Keyspace:
         Raises :class:`GRPCError`, without changing anything, where etcd would reject the request.
         """
         return complete(self._apply_steps(index, command))
+
+    def _check_known(self, command: UserCommand) -> None:
+        """Raise :class:`EncodeError` for a command that :meth:`apply` would ignore. Raft calls this at a proposal."""
+        if not is_request(command):
+            raise EncodeError(
+                "cannot propose this UserCommand: a Keyspace would ignore it. Write through an etcd client"
+            )
 
     def _apply_steps(self, index: int, command: RaftCommand) -> Steps[Any]:
         """Do the work of :meth:`apply` in steps, between which Raft sends and receives its messages."""
