@@ -121,6 +121,22 @@ async def test_leader_appends_no_comparison_that_a_concurrent_write_would_mislea
         assert await values.compare_and_set("k", 0, 1)
 
 
+async def test_comparisons_are_applied_in_the_order_of_their_calls():
+    results = {}
+
+    async def step(number, task_status):
+        task_status.started()
+        results[number] = await values.compare_and_set("k", number, number + 1)
+
+    async with node_with(KeyValueStore()) as node:
+        values = ReplicatedKeyValue(node)
+        await values.put("k", 0)
+        async with anyio.create_task_group() as tasks:
+            for number in range(4):
+                await tasks.start(step, number)
+    assert results == dict.fromkeys(range(4), True)
+
+
 async def test_comparison_in_a_log_of_0_12_0_is_replayed_unchanged():
     store = KeyValueStore()
     store.values["k"] = 0

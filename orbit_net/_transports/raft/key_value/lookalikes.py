@@ -2,8 +2,8 @@
 
 The command compares with ``==``, for which ``False`` equals ``0``. Its meaning cannot change, and no other command can
 replace it: a replica of 0.12.0 would apply either differently, and diverge. So a command that would meet such a
-*lookalike* never enters the log. The client reads the value first, and the leader rejects the command if a concurrent
-write has come in between. The leader can decide that, because a committed entry follows exactly the leader's log.
+*lookalike* never enters the log. The client checks its own replica first, and the leader rejects the command if that
+was behind. The leader can decide that, because a committed entry follows exactly the leader's log.
 """
 
 from __future__ import annotations

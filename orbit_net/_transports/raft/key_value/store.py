@@ -12,7 +12,7 @@ from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, peek
-from orbit_net._transports.raft.key_value.lookalikes import LookalikeGuard, has_lookalikes, is_lookalike
+from orbit_net._transports.raft.key_value.lookalikes import LookalikeGuard, is_lookalike
 from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net.errors import ConfigurationError, EncodeError
 
@@ -204,11 +204,12 @@ class ReplicatedKeyValue:
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
         """Set a value if the current one equals ``expected`` (None for absent), and return whether it did.
 
-        As in JSON, a boolean equals no number. An ``expected`` that contains a boolean, 0 or 1 costs a read.
+        As in JSON, a boolean equals no number.
         """
         _check_key(key)
         as_json = _read(encode_command(UserCommand(expected)))
-        if has_lookalikes(as_json):
+        # Only this rare case waits before it proposes, since later commands of this node can then overtake it.
+        if is_lookalike(peek(self._store.values, key), as_json):
             self._check_machine()
             await self._raft.read_index()
             if is_lookalike(peek(self._store.values, key), as_json):
