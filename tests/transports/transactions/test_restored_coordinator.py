@@ -51,7 +51,13 @@ async def test_run_that_the_list_has_dropped_is_unknown(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("content", "text"), [("", "failed to read"), ("[]", "failed to read"), ('{"format": 2}', "newer version")]
+    ("content", "text"),
+    [
+        ("", "damaged"),
+        ("[]", "damaged"),
+        ('{"format": 1, "log": "1", "runs": {}, "checksum": 1}', "checksum does not match"),
+        ('{"format": 2, "checksum": 3373919818}', "newer version"),
+    ],
 )
 async def test_unreadable_list_is_refused_and_the_folder_is_released(tmp_path, content, text):
     await begin_in(tmp_path)
