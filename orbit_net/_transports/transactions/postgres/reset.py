@@ -32,7 +32,7 @@ _NAME: Final = re.compile(r'"((?:[^"]|"")*)"|([^,\s]+)')
 
 def refuse_unnamed(rows: Rows, pid: int | None) -> None:
     """Refuse a ``connect()`` that has run a statement in the new session ``pid``. ``rows`` runs in another session."""
-    if pid and rows(f"SELECT 1 FROM pg_stat_activity WHERE pid = {pid} AND query !~ '^(<.*>)?$'"):
+    if pid and rows(f"SELECT 1 FROM pg_stat_get_activity(NULL) WHERE pid = {pid} AND query !~ '^(<.*>)?$'"):
         raise ConfigurationError(
             "connect() runs statements, and a custom setting that they make would be lost when the session is reset. "
             "Name each one in PostgresParticipant(..., custom_settings=['app.region']), or pass custom_settings=[]"
