@@ -28,8 +28,6 @@ from grpclib.const import Cardinality
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
-    from orbit_net._rpc.client.call import ClientStream
-
 
 MODULES = ("betterproto2.grpclib.grpclib_client", "betterproto.grpc.grpclib_client")
 _MARK = "__orbit_net__"
@@ -115,18 +113,17 @@ def _replace(stub: Any) -> None:
 
 def _request(
     stub: Any, route: str, cardinality: Cardinality, request_type: Any, reply_type: Any, options: dict[str, Any]
-) -> ClientStream[Any, Any]:
+) -> Any:
     """Create a call, taking omitted options from the stub."""
     given = {name: options.get(name) for name in ("timeout", "deadline", "metadata")}
     chosen = {name: getattr(stub, name) if value is None else value for name, value in given.items()}
-    call: ClientStream[Any, Any] = stub.channel.request(route, cardinality, request_type, reply_type, **chosen)
-    return call
+    return stub.channel.request(route, cardinality, request_type, reply_type, **chosen)
 
 
 class _Replies:
     """An iterator over response messages that closes its call when it is exhausted, fails or is dropped."""
 
-    def __init__(self, call: ClientStream[Any, Any], begin: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, call: Any, begin: Callable[[], Awaitable[None]]) -> None:
         self._call = call
         self._begin: Callable[[], Awaitable[None]] | None = begin
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import TYPE_CHECKING
 
-from orbit_net._rpc.client.call_credentials import offer_credentials
 from orbit_net._rpc.client.grpclib_events import GrpclibEvents
 from orbit_net._rpc.client.interceptors import chain_of
 from orbit_net._rpc.codec.codec import Codec, content_type_of
@@ -17,7 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
     from typing import Any
 
-    from orbit_net._rpc.client.call_credentials import CredentialsInterceptor
     from orbit_net._rpc.client.config.method_table import MethodTable
     from orbit_net._rpc.client.retry.budget import ChannelRetries
     from orbit_net._rpc.client.settings import ChannelSettings
@@ -41,7 +38,7 @@ class CallContext:
         secure: Whether the channel uses TLS.
         target: The target reported to observers; None if the calls are not observed.
         size_setting: The user's name for both message size limits, if ``settings`` was derived from other settings.
-        credentials: Those of the channel's interceptors that only add credentials.
+        credentials: An interceptor that adds only the channel's credentials, or None if it has none.
     """
 
     transport: ClientTransport
@@ -56,7 +53,7 @@ class CallContext:
     secure: bool
     target: str | None
     size_setting: str | None = None
-    credentials: tuple[CredentialsInterceptor, ...] = ()
+    credentials: Interceptor[OutgoingCall] | None = None
 
     @property
     def events(self) -> GrpclibEvents:
@@ -82,7 +79,7 @@ class CallContext:
             transport=transport,
             methods=self.methods.bare(content_type),
             codec=codec,
-            chain=chain_of([partial(offer_credentials, self.credentials)]) if self.credentials else None,
+            chain=None if self.credentials is None else chain_of([self.credentials]),
             hooks=CallHooks(GrpclibEvents(content_type)),
             target=None,
         )

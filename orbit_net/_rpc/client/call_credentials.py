@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.http2.metadata import MetadataLike
+    from orbit_net._rpc.interceptor import Interceptor
 
 _SERVER_ONLY: Final = frozenset(
     {
@@ -71,7 +73,13 @@ class CredentialsInterceptor(ABC):
         """Add the credentials to ``call``, then run the next interceptor."""
 
 
-async def offer_credentials(
+def credentials_among(interceptors: Sequence[object]) -> Interceptor[OutgoingCall] | None:
+    """Return an interceptor that runs only those of these that add credentials, or None if there are none."""
+    credentials = [each for each in interceptors if isinstance(each, CredentialsInterceptor)]
+    return partial(_offer_credentials, credentials) if credentials else None
+
+
+async def _offer_credentials(
     credentials: Sequence[CredentialsInterceptor],
     call: OutgoingCall,
     proceed: Callable[[OutgoingCall], Awaitable[None]],

@@ -22,7 +22,7 @@ from orbit_net._rpc.client.balancer.plan import Plan, connection_limit
 from orbit_net._rpc.client.betterproto_forks import prepare_for_trio
 from orbit_net._rpc.client.call import ClientStream
 from orbit_net._rpc.client.call_context import CallContext
-from orbit_net._rpc.client.call_credentials import CredentialsInterceptor
+from orbit_net._rpc.client.call_credentials import credentials_among
 from orbit_net._rpc.client.config.method_table import MethodTable
 from orbit_net._rpc.client.config.service_config import ServiceConfig
 from orbit_net._rpc.client.connectivity import Changes, Connectivity
@@ -348,7 +348,7 @@ class Channel(compat.CallMaker, Openable):
             codec=codec,
             settings=self.settings,
             chain=chain_of(interceptors),
-            credentials=tuple(each for each in interceptors if isinstance(each, CredentialsInterceptor)),
+            credentials=credentials_among(interceptors),
             hooks=CallHooks(events),
             timers=self.timers,
             retries=self.retries,
