@@ -12,7 +12,7 @@ from orbit_net.client import Channel
 from orbit_net.directory import ActorClaim
 from orbit_net.errors import ConnectionLost
 from orbit_net.node import NodeConfig, OrbitNode
-from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest
+from orbit_net.proto.etcdserverpb import DeleteRangeRequest, PutRequest, RangeRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
 from support.leased_cluster import Shelf, book_on, leased
 from support.settle import until
@@ -159,6 +159,7 @@ async def test_durable_actor_is_activated_again_after_an_operator_has_deleted_it
         await host.wait_ready()
         account = host.actors.actor(Account, 1)
         await account.deposit(1)
-        assert (await KvStub(channel).delete_range(ALL_ACTORS)).deleted == 1
+        [entry] = (await KvStub(channel).range(RangeRequest(key=ALL_ACTORS.key, range_end=ALL_ACTORS.range_end))).kvs
+        assert (await KvStub(channel).delete_range(DeleteRangeRequest(key=entry.key))).deleted == 1
         await until(lambda: not host.actors.actors.active)
         assert await account.deposit(1) == 2

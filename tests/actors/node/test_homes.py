@@ -415,7 +415,7 @@ async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node
 
 
 async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credentials(tmp_path, monkeypatch):
-    async with running(tmp_path, '[security]\nsecrets = ["0123456789abcdef"]\n') as nodes:
+    async with running(tmp_path, '[security]\nsecrets = ["0123456789abcdef"]\ntrust_loopback = true\n') as nodes:
         await nodes.ready("ab")
         await nodes.fill("a")
         assert await nodes.cli("members remove @ b", "a") == 0

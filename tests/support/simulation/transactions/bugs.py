@@ -57,7 +57,7 @@ BUGS = {
         CoordinatorCore, "status", "PRESUMED_ABORTED", "TransactionState(StateKind.COMMITTED)"
     ),
     "a new log says that what it does not know is aborted": Bug(
-        CoordinatorCore, "_is_lost", "transaction_id.log_id not in (0, self.log_id)", "False", seed=4
+        CoordinatorCore, "_is_lost", "transaction_id.log_id != 0", "False", seed=4
     ),
     "a restarted coordinator forgets its decisions": Bug(
         CoordinatorCore, "recover", "for record in stored.decisions", "for record in ()", seed=4

@@ -370,6 +370,7 @@ async def test_closing_a_stream_discards_its_queued_invocations(secured, where):
                     for _ in range(40):
                         await stream.send_message(invocation(1, key, "add", f'[1, "{"x" * 20_000}"]'))
                     await until(lambda: activation.size == 40)
+                    await stream.aclose()
                 await until(lambda: not activation.size)
                 await until(lambda: first.service._budget.held <= 2 * 4_200, seconds=20)
             Ledger.gates["g"].set()
@@ -390,6 +391,7 @@ async def test_forwarded_client_calls_cannot_fill_the_link_to_another_node(secur
             with anyio.fail_after(20):
                 assert await first.ref("Ledger", keys[0]).invoke("add", 1) == 1
             assert len(second.actors) < 40
+            await stream.aclose()
         Ledger.gates["g"].set()
 
 

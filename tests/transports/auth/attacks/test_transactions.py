@@ -320,6 +320,7 @@ async def test_2pc_message_stream_applies_backpressure_when_responses_are_not_re
                 before = sent
                 await turns(1_000)
             tasks.cancel_scope.cancel()
+            stream.close()
         assert sent < 5_000
 
 
