@@ -53,7 +53,7 @@ class CallContext:
     secure: bool
     target: str | None
     size_setting: str | None = None
-    credentials: Interceptor[OutgoingCall] | None = None
+    credentials: Interceptor[Any] | None = None
 
     @property
     def events(self) -> GrpclibEvents:
