@@ -15,7 +15,7 @@ from support.timeouts import HANG
 pytestmark = pytest.mark.anyio
 
 CONFIG = RaftConfig(tick=0.002, heartbeat_interval=0.01, election_timeout=(0.02, 0.03), proposal_timeout=HANG)
-FORMAT_1 = (Path(__file__).parents[2] / "releases" / "data" / "raft-initial-state-1.txt").read_bytes()
+FORMAT_1 = (Path(__file__).parents[2] / "releases" / "data" / "raft-initial-state-1.txt").read_text("utf-8").encode()
 
 
 def ledger_with(*items):
