@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
+from orbit_net._actors.keyspace.core.commands import encode_request
 from orbit_net._actors.node import operator_service
 from orbit_net._actors.node.readiness import Stage
 from orbit_net.client import Channel, ChannelSettings
@@ -21,6 +22,7 @@ from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, Stora
 from orbit_net.model import AddressableReference, NodeId, key_of
 from orbit_net.net import TlsConfig
 from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.proto.grpc.health.v1 import HealthCheckRequest
 from orbit_net.proto.grpc.health.v1.services import HealthStub
 from orbit_net.proto.orbit.node import (
@@ -31,7 +33,6 @@ from orbit_net.proto.orbit.node import (
     ResolveTransactionRequest,
 )
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
-from orbit_net.raft import UserCommand
 from orbit_net.security import ClusterSecret, ClusterSecurity, node_uri
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionId, TransactionOperation
@@ -339,7 +340,7 @@ async def test_node_run_raises_the_error_of_a_failed_raft_storage(monkeypatch):
 
             monkeypatch.setattr(node.raft.storage, "persist", fail)
             with pytest.raises(Exception, match="disk is full"):
-                await node.raft.propose(UserCommand("x"))
+                await node.raft.propose(encode_request(PutRequest(key=b"k")))
             with pytest.raises(StorageError, match="disk is full"):
                 await node.run(signals=())
 
