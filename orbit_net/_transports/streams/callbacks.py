@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.steps import in_steps
 from orbit_net._base.aio.user_errors import task_scope
 from orbit_net._rpc.cancellation import Cancellation
@@ -27,6 +28,7 @@ class Callbacks:
 
     def __init__(self, current_task: Callable[[], object], cleanup_timeout: float) -> None:
         self._current_task = current_task
+        self._new_scope = current_backend().new_scope  # hot path: anyio.CancelScope() looks up the event loop
         self._cleanup_timeout = cleanup_timeout
         self._running: dict[anyio.CancelScope, tuple[Running, anyio.CancelScope]] = {}
         """The task and the outer scope of each callback, by its inner scope."""
@@ -37,7 +39,7 @@ class Callbacks:
         """Await ``function(*args)``, unless the stream has ended. This must be a whole task of a ``TaskOwner``."""
         if self._is_cancelled:
             return
-        outer, inner = task_scope.get(), anyio.CancelScope()
+        outer, inner = task_scope.get(), self._new_scope()
         assert outer is not None
         steps = in_steps(function(*args), int, int)
         self._running[inner] = (self._current_task(), steps), outer
