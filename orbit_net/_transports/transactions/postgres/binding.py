@@ -4,9 +4,9 @@ pg8000 declares none, so the server reads each parameter as the type that its pl
 or the time of a ``datetime``, divides by ``Decimal(2)`` as by an integer, and takes bytes for their hexadecimal text.
 So those types are always declared.
 
-A number or a boolean is read exactly, or is rejected, unless the server takes it for text: ``greatest(9, 10)`` is then
-``'9'``. So its type is declared in that case. If only text fits there, as in a comparison with a text column, it stays
-text. A savepoint finds that out, once for each statement.
+A number or a boolean is read exactly, or is rejected, unless the server takes it for text, or an integer for a float:
+``greatest(9, 10)`` is then ``'9'``, and ``7 / abs(2)`` is 3.5. So its type is declared in those cases. If only text
+fits there, as in a comparison with a text column, it stays text. A savepoint finds that out, once for each statement.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _UNNAMED: Final = b"\0"
-_SCALARS: Final = {converters.BOOLEAN, converters.SMALLINT, converters.INTEGER, converters.BIGINT, converters.FLOAT}
+_INTEGERS: Final = {converters.SMALLINT, converters.INTEGER, converters.BIGINT}
+_SCALARS: Final = {converters.BOOLEAN, converters.FLOAT, *_INTEGERS}
 _TEXTS: Final = {converters.TEXT, converters.VARCHAR, converters.CHAR}
 _INVALID_STATEMENT: Final = "42"
 """The SQLSTATE class of a missing operator, function or cast."""
@@ -62,7 +63,8 @@ class Binder:
     def _wanted(self, oids: list[int]) -> tuple[int, ...]:
         """Return the types to declare, now that the server has reported those that it infers."""
         for index, (oid, inferred) in enumerate(zip(oids, self._inferred, strict=False)):
-            if oid in _SCALARS and inferred not in _TEXTS:
+            is_misread = inferred in _TEXTS or (oid in _INTEGERS and inferred == converters.FLOAT)
+            if oid in _SCALARS and not is_misread:
                 oids[index] = UNTYPED
         return tuple(oids)
 

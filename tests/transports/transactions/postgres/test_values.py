@@ -142,6 +142,8 @@ def reads(random):
     yield "numrange(%s, NULL)", [decimal(random)]
     yield "greatest(%s, %s)", [number(random, 10**10), number(random, 100)]
     yield "'[1, 2, 3]'::jsonb -> %s", [number(random, 2)]
+    yield "7 / abs(%s)", [random.randint(1, 9)]
+    yield "abs(%s)", [-(2**53) - random.randint(1, 9)]
     yield "7 / %s", [Decimal(random.randint(1, 9))]
     yield "md5(%s)", [random.randbytes(3)]
 
