@@ -9,6 +9,8 @@ import pytest
 from orbit_net._transports.common.wal import LocalFiles, RecordLog
 from orbit_net._transports.common.wal.directory import LogDirectory
 from orbit_net._transports.common.wal.owner import read_owner, write_owner
+from orbit_net._transports.raft.core.outcomes import Conflict
+from orbit_net._transports.raft.storage.conflict import read_conflict, write_conflict
 from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
 from orbit_net._transports.transactions.storage.starts import add_start, read_starts
 from orbit_net.errors import ConfigurationError, StorageError
@@ -70,3 +72,15 @@ def test_hosts_file_with_a_start_is_read_and_written(tmp_path):
     path.unlink()
     write_hosts(tmp_path, hosts)
     assert path.read_bytes() == (DATA / "hosts-1-start.json").read_bytes().strip()
+
+
+def test_format_1_of_the_conflict_file_is_read_and_written(tmp_path):
+    path = shutil.copy(DATA / "conflict-1.json", tmp_path / ".conflict.json")
+    directory = LogDirectory(tmp_path, LocalFiles())
+    assert read_conflict(directory, LOG_ID) == Conflict(7, "default:a")
+    assert read_conflict(directory, 7) is None
+    path.write_text("{")
+    with pytest.raises(StorageError, match="is damaged"):
+        read_conflict(directory, LOG_ID)
+    write_conflict(directory, LOG_ID, Conflict(7, "default:a"))
+    assert path.read_bytes() == (DATA / "conflict-1.json").read_bytes()

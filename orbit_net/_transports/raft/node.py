@@ -6,6 +6,7 @@ service, the key space and the cluster nodes use it directly.
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -25,6 +26,7 @@ from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
 from orbit_net._transports.raft.applying.applier import restore_at_start
+from orbit_net._transports.raft.applying.outcome_exchange import check_not_skipped
 from orbit_net._transports.raft.applying.waiters import Applied, Conditions
 from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, UserCommand, check_user_command, encode_command
 from orbit_net._transports.raft.core.cluster_id import with_latest_id
@@ -59,7 +61,7 @@ from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
-from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError
+from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError, StorageError
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -72,7 +74,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
-    from orbit_net._transports.raft.core.outcomes import OutcomeQuery, OutcomeReport
+    from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeQuery, OutcomeReport
     from orbit_net._transports.raft.forwarding.intake import Reply
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
     from orbit_net._transports.raft.state_machine import AnyStateMachine, RaftEventHandler
@@ -81,6 +83,8 @@ if TYPE_CHECKING:
     from orbit_net.security import ClusterSecurity
 
 T = TypeVar("T")
+
+_log: Final = logging.getLogger("orbit_net.raft")
 
 _GAP_ADVICE: Final = (
     "To recover it from the other nodes, start this node with an empty storage and cluster_nodes=[]. "
@@ -282,13 +286,14 @@ class RaftNode:
         config = self.config.in_ticks()
         if self._has_only_calls:
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
-        core = await self._recover(config, _plain_names(self._first.voters, transport))
+        core, conflict = await self._recover(config, _plain_names(self._first.voters, transport))
         core.bootstrap.is_held = self.witnesses is not None
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self.driver = Driver(
             core, self.storage, self.state_machine, self.config, send=router.send, changed=self._on_turn
         )
         self.driver.outcomes.send = getattr(transport, "_query_outcome", None)
+        self.driver.outcomes.remember(conflict)
         self.transport = sender
         if self.config.forward:
             intake = self._forward_intake = ForwardIntake(self.driver)
@@ -308,7 +313,7 @@ class RaftNode:
             self._tasks.start_soon(self.events.watch)
         self._on_turn()
 
-    async def _recover(self, config: CoreConfig, objection: str | None) -> RaftCore:
+    async def _recover(self, config: CoreConfig, objection: str | None) -> tuple[RaftCore, Conflict | None]:
         storage, machine = self.storage, self.state_machine
         load = partial(
             recover,
@@ -320,14 +325,17 @@ class RaftNode:
             random=self._random,
             objection=objection,
         )
-        core, data = await self._in_storage(load)
+        read_conflict: Callable[[], Conflict | None] = getattr(storage, "_read_conflict", lambda: None)
+        (core, data), conflict = await self._in_storage(lambda: (load(), read_conflict()))
+        if conflict is not None:
+            check_not_skipped(conflict)
         if data is not None:
             await restore_at_start(machine, data)
         elif not (core.log.last_index or self._lacks_machine):
             initial = replace(core.log.snapshot, data=await take_initial_state(machine, directory_of(storage)))
             # With the hard state: this write may be the first, and the log must still be known as new afterwards.
             await self._in_storage(partial(persist, storage, core.hard_state, initial, ()))
-        return core
+        return core, conflict
 
     async def _in_storage(self, work: Callable[[], T]) -> T:
         if type(self.storage) is not MemoryStorage:  # a subclass may block
@@ -348,7 +356,20 @@ class RaftNode:
             await driver.run()
         finally:
             stall_limits.remove(max_stall)
-            self._stop()
+            try:
+                if (conflict := driver.outcomes.conflict) is not None:
+                    await self._store_conflict(conflict)
+            finally:
+                self._stop()
+
+    async def _store_conflict(self, conflict: Conflict) -> None:
+        if (write := getattr(self.storage, "_write_conflict", None)) is None:
+            return
+        try:
+            with anyio.CancelScope(shield=True):
+                await self._in_storage(partial(write, conflict))
+        except StorageError as error:
+            _log.error("%s cannot record the entry at which it has stopped: %s", self.node_id, error)
 
     def _stop(self) -> None:
         self._stopped.set()

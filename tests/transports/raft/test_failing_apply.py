@@ -1,13 +1,14 @@
 """A replica whose ``apply`` fails alone stops, and a command that raises on all replicas stops none."""
 
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import anyio
 import pytest
 
+from orbit_net._transports.raft.core.outcomes import Conflict
 from orbit_net.errors import DecodeError, OutcomeUnknown, StateMachineFailed
 from orbit_net.model import NodeId
-from orbit_net.raft import MemoryStorage, RaftConfig, RaftMember, UserCommand
+from orbit_net.raft import DurableStorage, MemoryStorage, RaftConfig, RaftMember, UserCommand
 from support.embedded_nodes import peers_named, secret
 from support.raft_in_memory import Ledger, warnings_of
 from support.settle import until
@@ -59,6 +60,48 @@ async def test_followers_that_fail_alone_stop_before_the_command(is_secured):
                 await follower.wait_stopped()
             assert isinstance(raised.value.__cause__, KeyError)
             assert follower.raft.status().applied == applied.index - 1
+
+
+async def test_replica_that_has_stopped_does_not_skip_the_command_after_all_have_restarted(tmp_path):
+    config = RaftConfig(forward=True, election_timeout=(0.5, 1.0), proposal_timeout=HANG)
+    addresses = {NodeId(name): address for name, address in peers_named("a", "b", "c").items()}
+
+    async def start_all(stack, *, is_mended=False):
+        members, faulty = [], Picky()
+        faulty.rejected = [] if is_mended else [UserCommand("new")]
+        for (node, address), machine in zip(addresses.items(), [Picky(), Picky(), faulty], strict=True):
+            storage = DurableStorage(tmp_path / node.key)
+            members.append(RaftMember(node, addresses, state_machine=machine, storage=storage, config=config))
+            await stack.enter_async_context(members[-1])
+            await (await stack.enter_async_context(members[-1].server())).listen(address)
+        return members, faulty
+
+    for is_first_run in (True, False):
+        async with AsyncExitStack() as stack:
+            members, _ = await start_all(stack)
+            if is_first_run:
+                for member in members:
+                    await member.wait_ready()
+                with suppress(OutcomeUnknown):  # the faulty one may be the leader
+                    await members[0].raft.propose(UserCommand("new"))
+            with anyio.fail_after(HANG), pytest.raises(StateMachineFailed, match="KeyError at Raft entry"):
+                await members[2].wait_stopped()
+    async with AsyncExitStack() as stack:
+        members, machine = await start_all(stack, is_mended=True)
+        await until(lambda: machine.items == ["new"], seconds=HANG)
+
+
+async def test_replica_that_has_learnt_too_late_that_it_skipped_a_command_does_not_start(tmp_path):
+    addresses = {NodeId("a"): peers_named("a")["a"]}
+
+    def new_member():
+        return RaftMember(NodeId("a"), addresses, state_machine=Picky(), storage=DurableStorage(tmp_path))
+
+    async with new_member() as member:
+        await member.wait_ready()
+        member.raft.storage._write_conflict(Conflict(1, "default:b", was_skipped=True))
+    with pytest.raises(StateMachineFailed, match="start it with an empty Raft log"):
+        await new_member().open()
 
 
 async def test_leader_that_fails_alone_reports_an_unknown_outcome():

@@ -75,7 +75,7 @@ def test_late_success_is_a_conflict_only_if_no_voter_has_confirmed_the_exception
     assert (asked(alone, TIMEOUT), asked(confirmed, TIMEOUT)) == ([("b", 5), ("c", 5)], [])
     for check in (alone, confirmed):
         check.receive(report("c", 5))
-    assert (alone.conflict, confirmed.conflict) == (Conflict(5, "c"), None)
+    assert (alone.conflict, confirmed.conflict) == (Conflict(5, "c", was_skipped=True), None)
 
 
 def test_exceptions_that_are_evicted_or_exceed_a_report_are_not_taken_for_successes():

@@ -11,8 +11,18 @@ from orbit_net.errors import StateMachineFailed
 if TYPE_CHECKING:
     from collections.abc import Callable, Set
 
-    from orbit_net._transports.raft.core.outcomes import OutcomeQuery, Verdict
+    from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeQuery, Verdict
     from orbit_net._transports.raft.core.raft import RaftCore
+
+
+def check_not_skipped(conflict: Conflict) -> None:
+    """Raise :class:`StateMachineFailed` if the node has gone on without the command, so that its state is wrong."""
+    if conflict.was_skipped:
+        raise StateMachineFailed(
+            f"apply() raised an exception at Raft entry {conflict.index} on this node, but not on "
+            f"{conflict.witness}, which has reported that late. This node's state and snapshots lack the command: "
+            "remove the cause, and start it with an empty Raft log and a new state"
+        )
 
 
 class OutcomeExchange:
@@ -53,6 +63,15 @@ class OutcomeExchange:
 
     # --- for the applier and the driver ----------------------------------------------------------
 
+    @property
+    def conflict(self) -> Conflict | None:
+        """The report that stops this node, if there is one."""
+        return self._check.conflict
+
+    def remember(self, conflict: Conflict | None) -> None:
+        """Take the conflict that has stopped an earlier run."""
+        self._check.earlier = conflict
+
     def start(self, index: int, error: Exception) -> None:
         """Start the check of an exception."""
         self._error = error
@@ -77,24 +96,21 @@ class OutcomeExchange:
                 if (report := self.history.report(index, applied)) is not None:
                     del self._held[sender]
                     reply(report)
-        if self.send is None or not self._check.is_active:
+        if not self._check.is_active:
             return False
-        self._raise_conflict(applied)
+        self._raise_conflict()
+        if self.send is None:
+            return False
         queries = self._check.queries(self._voters(), self._core.leader, self._clock())
         for query in queries:
             self.send(query, self)
         return bool(queries)
 
-    def _raise_conflict(self, applied: int) -> None:
+    def _raise_conflict(self) -> None:
         conflict = self._check.conflict
         if conflict is None:
             return
-        if conflict.index <= applied:
-            raise StateMachineFailed(
-                f"apply() raised an exception at Raft entry {conflict.index} on this node, but not on "
-                f"{conflict.witness}, which has reported that late. This node's state and snapshots lack the command: "
-                "remove the cause, and start it with an empty Raft log and a new state"
-            )
+        check_not_skipped(conflict)
         raise StateMachineFailed(
             f"apply() raised {type(self._error).__name__} at Raft entry {conflict.index} on this node, but not on "
             f"{conflict.witness}. Remove the cause, such as older code or a locked database, and restart this node: "

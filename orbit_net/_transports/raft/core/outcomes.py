@@ -11,6 +11,7 @@ no voter has confirmed the exception, the queries go on in the background, and a
 
 Voters respond from memory. A state machine that stores its index skips a replayed command without an exception, even
 one that has raised. So a voter reports a success only for entries that no earlier run of its node can have applied.
+A replica that has stopped keeps the report on its disk.
 """
 
 from __future__ import annotations
@@ -67,10 +68,11 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """``witness`` has applied the entry at ``index``, which has raised here."""
+    """``witness`` has applied the entry at ``index``, which has raised here. ``was_skipped`` if this node went on."""
 
     index: int
     witness: str
+    was_skipped: bool = False
 
 
 class OutcomeHistory:
@@ -122,11 +124,13 @@ class OutcomeCheck:
     Attributes:
         conflict: Set if the node must stop.
         awaited: The exception at which the node is paused.
+        earlier: The conflict that has stopped an earlier run. Its witness may have restarted since.
     """
 
     def __init__(self, node: str, timeout: float) -> None:
         self.conflict: Conflict | None = None
         self.awaited: _Doubt | None = None
+        self.earlier: Conflict | None = None
         self._node = node
         self._timeout = timeout
         self._unconfirmed: list[_Doubt] = []
@@ -143,6 +147,8 @@ class OutcomeCheck:
         """Start the check of an exception at ``index``."""
         peers = set(voters) - {self._node}
         self.awaited = doubt = _Doubt(index, peers, now + self._timeout)
+        if self.earlier is not None and self.earlier.index == index:
+            self.conflict = self.earlier
         for peer in sorted(peers & self._reports.keys()):
             self._compare(doubt, self._reports[peer])
 
@@ -165,7 +171,7 @@ class OutcomeCheck:
         if doubt.index in report.raised:
             doubt.is_confirmed = True
         elif doubt.index >= report.known_from:
-            self.conflict = self.conflict or Conflict(doubt.index, report.sender)
+            self.conflict = self.conflict or Conflict(doubt.index, report.sender, doubt is not self.awaited)
 
     def report_unreachable(self, peer: str) -> None:
         """Record that a query to ``peer`` has failed."""

@@ -19,6 +19,7 @@ from orbit_net._transports.common.wal.folders import RAFT, check_folder, decodin
 from orbit_net._transports.common.wal.migration import Migration, warn_of_unused
 from orbit_net._transports.raft.core.membership import Membership
 from orbit_net._transports.raft.core.messages import Entry, HardState, Snapshot
+from orbit_net._transports.raft.storage.conflict import read_conflict, write_conflict
 from orbit_net._transports.raft.storage.encoding import (
     decode_entries,
     decode_membership,
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._transports.common.wal import Files, StoredCheckpoint
+    from orbit_net._transports.raft.core.outcomes import Conflict
 
 
 _logger: Final = logging.getLogger("orbit_net.raft")
@@ -115,6 +117,14 @@ class DurableStorage:
         ``node`` becomes the owner of a log that ``is_empty``, and of one without an owner if it ``is_member`` there.
         """
         self._log.check_owner(node, is_empty=is_empty, may_adopt=is_member)
+
+    def _read_conflict(self) -> Conflict | None:
+        """Return the conflict that has stopped an earlier run on the loaded log. Raft calls this at its start."""
+        return read_conflict(self._log.directory, self._log.log_id)
+
+    def _write_conflict(self, conflict: Conflict) -> None:
+        """Store the conflict at which the node stops."""
+        write_conflict(self._log.directory, self._log.log_id, conflict)
 
     def _migrate(self) -> None:
         """Convert a directory of format 1, or finish a conversion that was interrupted."""
