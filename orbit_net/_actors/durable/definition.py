@@ -228,6 +228,13 @@ class ActorDefinition:
         upgraded = step(data)
         if upgraded is None and data is not None:
             raise Mismatch(f"upgrade_steps[{version}] returned None; it must return the data")
+        if upgraded is not data and isinstance(upgraded, dict) and isinstance(data, dict):
+            omitted = self.state.fields_among([name for name in data if name not in upgraded])
+            if omitted:
+                raise Mismatch(
+                    f"upgrade_steps[{version}] returned a new dict without {', '.join(omitted)}, which would become "
+                    "defaults; return all fields, or pop those that you mean to reset"
+                )
         return upgraded
 
 

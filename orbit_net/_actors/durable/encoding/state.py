@@ -168,6 +168,11 @@ class StateCodec:
             _log.warning(line, self._actor_name)
         return StoredState(text, tree, Defaults.GENERATED if self._generates else Defaults.CONSTANT)
 
+    def fields_among(self, names: list[str]) -> list[str]:
+        """Return those of ``names`` that the default state has as stored fields."""
+        default = read_own_json(self._default.text)
+        return [name for name in names if name in default] if isinstance(default, dict) else []
+
     def completed(self, data: Any) -> StoredState:
         """Return the JSON value of a record as the class would write it: checked, tagged and with all defaults."""
         stored = self._rewritten(data)
