@@ -1,7 +1,7 @@
 """The keys that a ``ReplicatedKeyValue`` takes, and the cost of its reads to the event loop."""
 
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
 from uuid import UUID
 
@@ -10,11 +10,12 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import stopwatch
+from orbit_net._transports.raft.commands import decode_command
 from orbit_net._transports.raft.key_value import store as keyvalue
-from orbit_net.errors import EncodeError, ProposalDropped
+from orbit_net.errors import EncodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
-from support.raft_in_memory import CONFIG, A, ForwardingTransport, memory_cluster
+from support.raft_in_memory import A, memory_cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -99,28 +100,6 @@ async def test_compare_and_set_compares_as_json_does(stored, expected, is_equal)
         assert await values.get("k") == (9 if is_equal else stored)
 
 
-@pytest.mark.parametrize("forward", [False, True])
-async def test_leader_appends_no_comparison_that_a_concurrent_write_would_mislead(forward):
-    config = replace(CONFIG, forward=forward)
-    async with memory_cluster((), transport=ForwardingTransport, config=config) as cluster:
-        await cluster.start(A, [A], state_machine=KeyValueStore())
-        node = await cluster.leader()
-        values = ReplicatedKeyValue(node)
-        await values.put("k", False)
-        async with anyio.create_task_group() as tasks:
-
-            async def write_then_compare():
-                tasks.start_soon(compare)
-                await values.put("k", 0)
-
-            async def compare():  # as compare_and_set() does after it has read False
-                with pytest.raises(ProposalDropped, match="boolean in place of"):
-                    await node.propose(UserCommand({"CompareAndSet": {"key": "k", "expected": False, "value": 9}}))
-
-            tasks.start_soon(write_then_compare)
-        assert await values.compare_and_set("k", 0, 1)
-
-
 async def test_comparisons_are_applied_in_the_order_of_their_calls():
     results = {}
 
@@ -137,10 +116,32 @@ async def test_comparisons_are_applied_in_the_order_of_their_calls():
     assert results == dict.fromkeys(range(4), True)
 
 
-async def test_comparison_in_a_log_of_0_12_0_is_replayed_unchanged():
+async def test_comparison_sees_the_write_before_it_and_not_the_value_that_was_stored():
+    async def start(call, *arguments, task_status):
+        task_status.started()
+        await call("k", *arguments)
+
+    async with node_with(KeyValueStore()) as node:
+        values = ReplicatedKeyValue(node)
+        await values.put("k", True)
+        async with anyio.create_task_group() as tasks:
+            for step in [(values.put, 1), (values.compare_and_set, True, 9), (values.compare_and_set, 1, 2)]:
+                await tasks.start(start, *step)
+        assert await values.get("k") == 2
+
+
+@pytest.mark.parametrize(
+    ("stored", "writes"),
+    [
+        (b'{"CompareAndSet":{"key":"k","expected":false,"value":9}}', True),
+        (b'{"CompareAndSet":{"key":"k","expected":false,"value":9,"compare":"json"}}', False),
+    ],
+    ids=["0.12.0", "0.13.0"],
+)
+def test_stored_comparison_is_replayed_as_it_was_first_applied(stored, writes):
     store = KeyValueStore()
     store.values["k"] = 0
-    assert store.apply(1, UserCommand({"CompareAndSet": {"key": "k", "expected": False, "value": 9}}))
+    assert store.apply(1, decode_command(stored)) is writes
 
 
 @dataclass

@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
-from orbit_net._transports.raft.commands import UserCommand, encode_command
+from orbit_net._transports.raft.commands import UserCommand
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, peek
-from orbit_net._transports.raft.key_value.lookalikes import LookalikeGuard, is_lookalike
 from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
 from orbit_net.errors import ConfigurationError, EncodeError
 
@@ -56,8 +55,10 @@ class KeyValueStore:
                 self.values[key] = value
             case UserCommand({"Delete": {"key": str(key)}}):
                 return self.values.pop(key, None)
-            case UserCommand({"CompareAndSet": {"key": str(key), "expected": expected, "value": value}}):
-                if peek(self.values, key) != expected:
+            case UserCommand({"CompareAndSet": {"key": str(key), "expected": expected, "value": value} as fields}):
+                stored = peek(self.values, key)
+                # An entry of 0.12.0 has no "compare", and must replay as it was first applied.
+                if stored != expected or (fields.get("compare") == "json" and _swaps_booleans(stored, expected)):
                     return False
                 self.values[key] = value
                 return True
@@ -74,10 +75,6 @@ class KeyValueStore:
             "cannot propose this UserCommand: a KeyValueStore would ignore it. Write through ReplicatedKeyValue, or "
             "override apply() in a subclass for commands of your own"
         )
-
-    def _new_append_guard(self) -> LookalikeGuard:
-        """Return the check that a Raft leader runs before it appends a command."""
-        return LookalikeGuard(lambda key: peek(self.values, key))
 
     def snapshot(self) -> bytes:
         """Return all values as one JSON object. Raft uses :meth:`snapshot_pieces`, unless a subclass overrides this."""
@@ -207,14 +204,8 @@ class ReplicatedKeyValue:
         As in JSON, a boolean equals no number.
         """
         _check_key(key)
-        as_json = _read(encode_command(UserCommand(expected)))
-        # Only this rare case waits before it proposes, since later commands of this node can then overtake it.
-        if is_lookalike(peek(self._store.values, key), as_json):
-            self._check_machine()
-            await self._raft.read_index()
-            if is_lookalike(peek(self._store.values, key), as_json):
-                return False
-        applied = await self._propose({"CompareAndSet": {"key": key, "expected": expected, "value": value}})
+        command = {"key": key, "expected": expected, "value": value, "compare": "json"}
+        applied = await self._propose({"CompareAndSet": command})
         return bool(applied.result)
 
     async def get(self, key: str) -> Any:
@@ -246,6 +237,20 @@ class ReplicatedKeyValue:
                 f"cannot use a ReplicatedKeyValue on {self._raft.node_id}: the node has no state machine, so "
                 "nothing is stored; pass state_machine=store to RaftConsensus"
             )
+
+
+def _swaps_booleans(stored: Any, expected: Any) -> bool:
+    """Return whether of two values that are equal in Python, one has a boolean where the other has a number."""
+    pending = [(stored, expected)]
+    while pending:
+        one, other = pending.pop()
+        if isinstance(one, dict):
+            pending += [(item, other[key]) for key, item in one.items()]
+        elif isinstance(one, list):
+            pending += zip(one, other, strict=True)
+        elif isinstance(one, bool) is not isinstance(other, bool):
+            return True
+    return False
 
 
 def _check_key(key: object) -> None:

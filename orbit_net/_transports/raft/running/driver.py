@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import anyio
 from anyio.lowlevel import checkpoint
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._transports.common.feature_settings import RaftConfig
-    from orbit_net._transports.raft.core.log import EntryId, RaftLog
+    from orbit_net._transports.raft.core.log import EntryId
     from orbit_net._transports.raft.core.membership import Membership
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
     from orbit_net._transports.raft.core.raft import RaftCore
@@ -58,13 +58,6 @@ _log = logging.getLogger("orbit_net.raft")
 
 _INBOX: Final = 4_096
 """Maximum queued messages, and local requests. Further messages are dropped and further requests rejected."""
-
-
-class AppendGuard(Protocol):
-    """A built-in state machine's check of the commands that a leader appends."""
-
-    def check(self, command: bytes, log: RaftLog, applied: int) -> None:
-        """Raise :class:`ProposalDropped` if ``command`` must not follow ``log``, which is applied up to ``applied``."""
 
 
 class Driver:
@@ -111,8 +104,6 @@ class Driver:
             failed=self._fail,
             watch=self._writer.watch,
         )
-        new_guard = getattr(type(state_machine), "_new_append_guard", None)
-        self._append_guard: AppendGuard | None = None if new_guard is None else new_guard(state_machine)
         self._config = config
         self._send = self._send_unchanged = send
         self._restore_notice: RestoreNotice | None = None
@@ -173,10 +164,7 @@ class Driver:
 
     def append(self, command: bytes, context: Context = ()) -> int:
         """Append a command to the leader's log inside a turn, and return its index. Raises like the core's method."""
-        core = self.core
-        if self._append_guard is not None and core.role is Role.LEADER:
-            self._append_guard.check(command, core.log, self._applier.index)
-        return core.propose(command, timestamp=_now(), context=context)
+        return self.core.propose(command, timestamp=_now(), context=context)
 
     def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
         """Keep a request for a later turn, and return True, until a new cluster has committed its first entry.
