@@ -2,6 +2,8 @@
 
 import json
 import threading
+import weakref
+from collections import UserDict
 from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import datetime, time, timedelta, tzinfo
 from decimal import Decimal
@@ -83,6 +85,22 @@ async def test_turn_that_keeps_a_field_of_a_google_message_fails(actor_cluster):
     kind = scripted(Type)
     with pytest.raises(InvocationFailed, match=r"attribute self\.kept"):
         await run((await actor_cluster(kind)).actor(kind), lambda self: setattr(self, "kept", self.state.oneofs))
+
+
+class Unreadable(UserDict):
+    values = None
+
+
+@pytest.mark.parametrize("make", [Unreadable, lambda: weakref.proxy(set())], ids=["mapping", "dead proxy"])
+async def test_actor_may_keep_an_object_that_cannot_be_read(actor_cluster, make):
+    def keep(self):
+        self.state.limit, self.kept = 1, make()
+
+    ann = (await actor_cluster(Users)).actor(Users, "ann")
+    await run(ann, keep)
+    with pytest.raises(InvocationFailed, match="not allowed"):
+        await run(ann, lambda self: (self.state.roles.append(Unreadable()), setattr(self, "other", []), fail()))
+    assert await run(ann, lambda self: self.state.limit) == 1
 
 
 async def test_actor_may_keep_copies_and_immutable_parts_of_its_state(actor_cluster):

@@ -61,9 +61,15 @@ def _is_mutable(part: Any) -> bool:
     return isinstance(part, (set, MutableSequence, MutableMapping)) or is_google(type(part))
 
 
+def _may_be_part(kind: type) -> bool:
+    containers = (tuple, set, frozenset, Mapping, MutableSequence)
+    return issubclass(kind, containers) or dataclasses.is_dataclass(kind) or is_google(kind)
+
+
 def attribute_within(actor: object, state: Any) -> str | None:
     """Return the name of an attribute through which the actor could change ``state``, or None."""
-    names = {id(value): name for name, value in vars(actor).items() if _children(value) is not None}
+    # Only the type of an attribute is read: its value may be any object, such as a dead proxy.
+    names = {id(value): name for name, value in vars(actor).items() if _may_be_part(type(value))}
     if not names:
         return None
     for part in parts_of(state):

@@ -1,8 +1,8 @@
 """Keeps a renamed actor class from starting empty beside the actors of its old name.
 
 The name of a class is part of each actor's ID. So after ``Wallet`` becomes ``Account``, the new type has no records,
-and the old one has no host. If the two also share the name of a field or method, the new type's calls are refused,
-until the old class is back, or an operator accepts the change.
+and the old one has no host. If the two also share the name of a field, the new type's calls are refused, until the
+old class is back, or an operator accepts the change. Unrelated classes too often share a method such as ``add``.
 
 The check runs at a type's first call, and not when the node starts, because a program may register its classes late. A
 refusal is not cached, since the old type's node may only be down.
@@ -47,7 +47,7 @@ async def check_new_type(store: StateStore, name: str, schema: ActorSchema, is_h
     if await has_records(store, name):
         return
     for old, history in (await _unhosted_histories(store, is_hosted)).items():
-        if history.previous is None or members_of(history.previous).isdisjoint(members_of(schema)):
+        if history.previous is None or set(field_names(history.previous)).isdisjoint(field_names(schema)):
             continue
         finding = renaming(old, name)
         code = code_of_failures([finding])

@@ -402,7 +402,7 @@ class DurableRunner:
                 result = refusal(f"nothing was saved, because {method.name} left an invalid {error}")
             else:
                 result = failure_of("the invocation", error)
-            if self._actor is not None and context.kept_attribute(self._actor) is not None:
+            if self._actor is not None and context.may_keep_state(self._actor):
                 self.deactivate()  # the next turn could change the discarded state through that attribute
         context.end()
         if returned and context.aborted:

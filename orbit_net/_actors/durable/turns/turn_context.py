@@ -219,6 +219,13 @@ class TurnContext(WaitChain):
             return None
         return attribute_within(actor, self._state.value)
 
+    def may_keep_state(self, actor: object) -> bool:
+        """Return whether an attribute may refer to the state of a turn that has failed. Does not raise."""
+        try:
+            return self.kept_attribute(actor) is not None
+        except Exception:  # noqa: BLE001 - the turn may have put any object into the state
+            return True
+
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
         """Return the JSON of the arguments of a timer or reminder, and their tags.
 
