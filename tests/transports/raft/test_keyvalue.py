@@ -138,7 +138,7 @@ async def test_comparison_sees_the_write_before_it_and_not_the_value_that_was_st
     ],
     ids=["0.12.0", "0.13.0"],
 )
-def test_stored_comparison_is_replayed_as_it_was_first_applied(stored, writes):
+async def test_stored_comparison_is_replayed_as_it_was_first_applied(stored, writes):
     store = KeyValueStore()
     store.values["k"] = 0
     assert store.apply(1, decode_command(stored)) is writes

@@ -119,8 +119,8 @@ async def test_raised_schema_version_is_trusted_with_one_warning(actor_cluster, 
     [
         (lambda data: None, r"upgrade_steps\[1\] returned None"),
         (lambda data: {"size": 1.0}, "returned a new dict without progress"),
-        (lambda data: data | {"due": date.min}, "expected date string, got date"),
-        (lambda data: data | {"size": 2**53 + 1}, "too many digits for a float"),
+        (lambda data: {"progress": 1, "due": date.min}, "expected date string, got date"),
+        (lambda data: {"progress": 1, "size": 2**53 + 1}, "too many digits for a float"),
     ],
 )
 async def test_mistake_in_an_upgrade_step_is_named(actor_cluster, step, cause):
