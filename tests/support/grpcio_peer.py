@@ -16,8 +16,8 @@ from support.echo import Echo, EchoStub, RawCodec
 
 CLIENT = (("grpc.initial_reconnect_backoff_ms", 50), ("grpc.use_local_subchannel_pool", 1))
 """Reconnect immediately, and share no connection with another test."""
-SERVER = (("grpc.so_reuseport", 1),)
-"""Let another server listen on the same port."""
+SERVER = (("grpc.so_reuseport", 0),)
+"""Otherwise the system may give a server the port of a parallel test's server, and share the calls between them."""
 
 
 async def in_thread(function, *arguments, **options):
