@@ -33,6 +33,16 @@ def test_one_success_is_a_conflict_although_another_voter_has_raised():
     assert check.verdict("a", 10.0) is Verdict.PENDING
 
 
+def test_conflict_of_an_earlier_run_holds_for_its_entry_alone():
+    check = OutcomeCheck("a", TIMEOUT)
+    check.earlier = Conflict(5, "c")
+    check.start(4, VOTERS, 0.0)
+    assert check.verdict("a", 10.0) is Verdict.UNCONFIRMED
+    check.start(5, VOTERS, 10.0)
+    assert check.verdict("a", 20.0) is Verdict.PENDING
+    assert check.conflict == Conflict(5, "c")
+
+
 def test_replayed_entry_and_new_log_are_no_evidence():
     check = checking()
     check.receive(report("b", 5, known_from=6))
