@@ -229,7 +229,8 @@ class ActorDefinition:
         if upgraded is None and data is not None:
             raise Mismatch(f"upgrade_steps[{version}] returned None; it must return the data")
         if upgraded is not data and isinstance(upgraded, dict) and isinstance(data, dict):
-            omitted = self.state.fields_among([name for name in data if name not in upgraded])
+            left_out = [name for name, value in data.items() if value is not None and name not in upgraded]
+            omitted = self.state.fields_among(left_out)
             if omitted:
                 raise Mismatch(
                     f"upgrade_steps[{version}] returned a new dict without {', '.join(omitted)}, which would become "
