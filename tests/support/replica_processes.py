@@ -112,19 +112,24 @@ async def transfer_once(node, point, number, nodes):
     """Commit a first transfer. Then, on the order ``fail``, get a signal at a point of a second one."""
 
     async def transfer(operation_type):
-
-        async def work(transaction):
-            emit("begun", transaction.id.to_name(actor("shop")))
-            for name in nodes:
-                await transaction.add_operation(actor(name), operation_type, number)
-
-        await node.coordinator.transact(work)
+        while True:  # earlier releases run this too, and their transact() takes no function
+            try:
+                async with node.coordinator.transaction() as transaction:
+                    emit("begun", transaction.id.to_name(actor("shop")))
+                    for name in nodes:
+                        await transaction.add_operation(actor(name), operation_type, number)
+            except TransactionAborted as error:
+                if not error.retryable:
+                    raise
+                await anyio.sleep(0.05)
+            else:
+                return
 
     await transfer("first")
     emit("committed")
     while not os.path.exists("fail"):
         await anyio.sleep(0.02)
-    log = node.coordinator._engine._shared_log
+    log = getattr(node.coordinator, "_engine", node.coordinator)._shared_log
     run = log._run
 
     def failing(work):

@@ -437,7 +437,7 @@ async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credent
 
 @slow
 async def test_node_removed_from_raft_stays_authorized_until_it_hands_over_its_2pc_shards(tmp_path):
-    async with running(tmp_path, RAFT + '[security]\nsecrets = ["0123456789abcdef"]\n') as nodes:
+    async with running(tmp_path, RAFT + '[security]\nsecrets = ["0123456789abcdef"]\ntrust_loopback = true\n') as nodes:
         await nodes.ready("abc")
         await nodes.fill("a")
         [leader] = [name for name in "abc" if nodes[name].raft.is_leader()]

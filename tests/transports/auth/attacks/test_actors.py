@@ -238,6 +238,7 @@ async def test_compression_bombs_are_cheap_and_do_not_block_other_actor_calls(se
                             await stream.send_message(bomb, compress=False)
                         for _ in bombs:
                             assert await caller.ref("Ledger", "a").invoke("add", 0) == 1
+                        await stream.aclose()
         await until(lambda: not node.service._budget.held)
 
 
