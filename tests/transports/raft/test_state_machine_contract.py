@@ -257,6 +257,11 @@ async def test_backlog_of_slow_commands_lets_other_tasks_and_compaction_run():
             time.sleep(0.004)
             super().apply(index, command)
 
+        def snapshot(self):
+            taken_at.append(len(self.items))
+            return super().snapshot()
+
+    taken_at = []
     async with memory_cluster((), config=CONFIG) as cluster:
         await write_until(await lead(cluster, Ledger()), lambda: len(cluster.machines[A].items) == 60)
         await cluster.stop(A)
@@ -265,4 +270,5 @@ async def test_backlog_of_slow_commands_lets_other_tasks_and_compaction_run():
         while (before := len(machine.items)) < 60:
             await checkpoint()
             assert len(machine.items) - before <= 12  # four batches, as trio shuffles its tasks
-        assert 0 < cluster.disks[A].snapshot.index < 60
+        await until(lambda: cluster.disks[A].snapshot.index)
+    assert 0 < taken_at[0] < 60
