@@ -91,6 +91,26 @@ async def test_replica_that_has_stopped_does_not_skip_the_command_after_all_have
         await until(lambda: machine.items == ["new"], seconds=HANG)
 
 
+async def test_replica_whose_witness_was_at_fault_goes_on_once_its_conflict_is_deleted(tmp_path):
+    addresses = {NodeId("a"): peers_named("a")["a"]}
+
+    def new_member():
+        return RaftMember(NodeId("a"), addresses, state_machine=Picky(), storage=DurableStorage(tmp_path))
+
+    async with new_member() as member:
+        await member.wait_ready()
+        with pytest.raises(KeyError):
+            await member.raft.propose(UserCommand("invalid"))
+        member.raft.storage._write_conflict(Conflict(member.raft.status().applied, "default:b"))
+    async with new_member() as member:
+        with anyio.fail_after(HANG), pytest.raises(StateMachineFailed, match=r"delete \.conflict\.json"):
+            await member.wait_stopped()
+    (tmp_path / ".conflict.json").unlink()
+    async with new_member() as member:
+        await member.wait_ready()
+        assert (await member.raft.propose(UserCommand("valid"))).index > 0
+
+
 async def test_replica_that_has_learnt_too_late_that_it_skipped_a_command_does_not_start(tmp_path):
     addresses = {NodeId("a"): peers_named("a")["a"]}
 

@@ -171,7 +171,8 @@ class OutcomeCheck:
         if doubt.index in report.raised:
             doubt.is_confirmed = True
         elif doubt.index >= report.known_from:
-            self.conflict = self.conflict or Conflict(doubt.index, report.sender, doubt is not self.awaited)
+            was_skipped = doubt is not self.awaited  # the node has stopped waiting for this report
+            self.conflict = self.conflict or Conflict(doubt.index, report.sender, was_skipped)
 
     def report_unreachable(self, peer: str) -> None:
         """Record that a query to ``peer`` has failed."""
