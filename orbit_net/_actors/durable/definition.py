@@ -229,6 +229,7 @@ class ActorDefinition:
         if upgraded is None and data is not None:
             raise Mismatch(f"upgrade_steps[{version}] returned None; it must return the data")
         if upgraded is not data and isinstance(upgraded, dict) and isinstance(data, dict):
+            # A step that pops a field means to reset it, and one that drops nulls loses nothing.
             left_out = [name for name, value in data.items() if value is not None and name not in upgraded]
             omitted = self.state.fields_among(left_out)
             if omitted:

@@ -14,9 +14,9 @@ from orbit_net._actors.durable.encoding.conversion import Mismatch
 from orbit_net._actors.durable.schema.guard import Review, gap_text, how_to_accept
 from orbit_net._actors.durable.schema.history import History, code_of_failures, errors_in, text_of
 from orbit_net._actors.durable.schema.interfaces import broken_calls
-from orbit_net._actors.durable.schema.renamed_types import members_of, renaming
+from orbit_net._actors.durable.schema.renamed_types import renaming
 from orbit_net._actors.durable.schema.rules import Finding, Verdict, compare
-from orbit_net._actors.durable.schema.schemas import interface_of, schema_of
+from orbit_net._actors.durable.schema.schemas import field_names, interface_of, schema_of
 from orbit_net._actors.durable.schema.upgrade_steps import expected_gaps, review_steps, step_failures, step_leftovers
 
 if TYPE_CHECKING:
@@ -103,8 +103,8 @@ class Check:
 
     def _left_behind(self, name: str, old: Deployed, new: Mapping[str, ActorSchema]) -> None:
         history, states = old.history, [state for _, state in (old.states or {}).values() if isinstance(state, dict)]
-        members = members_of(history.previous) if history.previous else set[str]().union(*states)
-        if alike := [other for other, schema in new.items() if members & members_of(schema)]:
+        members = _members(history.previous) if history.previous else set[str]().union(*states)
+        if alike := [other for other, schema in new.items() if members & _members(schema)]:
             for other in alike:
                 self._fail(name, history, [renaming(name, other)])
         else:
@@ -199,6 +199,11 @@ def _review(schema: ActorSchema, old: Deployed) -> Review:
 def _may_be_stored(finding: Finding, old: Deployed) -> bool:
     """Return whether a finding concerns the state, or a method that may have reminders."""
     return not finding.method or old.reminders is None or finding.method in old.reminders
+
+
+def _members(schema: ActorSchema) -> set[str]:
+    """Return the names of a type's methods and of the fields of its state."""
+    return {*schema["methods"], *field_names(schema)}
 
 
 def _reused_versions(name: str, old: Deployed, schema: ActorSchema) -> list[str]:

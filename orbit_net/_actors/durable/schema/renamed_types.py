@@ -32,11 +32,6 @@ _PAGE: Final = 32
 """Histories per read. If each has the largest size, that is 16 MiB."""
 
 
-def members_of(schema: ActorSchema) -> set[str]:
-    """Return the names of a type's methods and of the fields of its state."""
-    return {*schema["methods"], *field_names(schema)}
-
-
 def renaming(old: str, new: str) -> Finding:
     """Return the finding that one type may have been renamed to another."""
     return Finding("renamed-type", old, f"its actors would be left behind, and those of {new} would start empty")

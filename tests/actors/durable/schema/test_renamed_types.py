@@ -12,7 +12,7 @@ from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 from support.purses import CENTS, balance, check, put
-from support.scripted_actors import run
+from support.scripted_actors import run, scripted
 
 pytestmark = pytest.mark.anyio
 
@@ -59,6 +59,12 @@ async def test_code_of_the_refusal_admits_the_class_without_a_restart_and_passes
     await approve(store, "Box", re.search(REFUSAL, str(raised.value))[1])
     assert await balance(cluster, ACCOUNT) is None
     assert not (await check(store, CENTS, ACCOUNT))[0]
+
+
+async def test_class_that_shares_only_its_methods_is_not_taken_for_a_renamed_one(deploy):
+    other = scripted(make_dataclass("Other", [("visits", int, 0)]))
+    cluster = await deploy(cart := type("Cart", (other,), {}))
+    assert await run(cluster.actor(cart), lambda self: self.state.visits) == 0
 
 
 async def test_class_that_has_records_is_not_judged(deploy):

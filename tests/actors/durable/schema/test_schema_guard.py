@@ -114,6 +114,24 @@ async def test_raised_schema_version_is_trusted_with_one_warning(actor_cluster, 
     assert caplog.text.count("would be read as PACKED. Remedy: none, if an upgrade step converts") == 1
 
 
+def without_nulls(data):
+    return {name: value for name, value in data.items() if value is not None}
+
+
+def reset_progress(data):
+    del data["progress"]
+    return dict(data)
+
+
+@pytest.mark.parametrize(("step", "expected"), [(without_nulls, "SHIPPED"), (reset_progress, "NEW")])
+async def test_upgrade_step_may_omit_a_null_and_reset_a_field(actor_cluster, step, expected):
+    old = order("NEW SHIPPED", ("note", str | None, None))
+    new = order("NEW SHIPPED", ("note", str | None, None), schema_version=2, upgrade_steps={1: step})
+    await ship(cluster := await actor_cluster(old), old)
+    await cluster.restart(new)
+    assert await progress(cluster, new) == expected
+
+
 @pytest.mark.parametrize(
     ("step", "cause"),
     [
