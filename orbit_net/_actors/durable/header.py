@@ -16,9 +16,7 @@ from json.encoder import encode_basestring_ascii as quote
 from typing import Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_json
-
-MAX_KEY: Final = 256
-"""Maximum characters of an idempotency key."""
+from orbit_net._transports.common.idempotency import MAX_KEY
 
 
 class Header(NamedTuple):

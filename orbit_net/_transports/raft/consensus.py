@@ -6,14 +6,18 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Self
 
 from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
+from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._transports.common.feature_settings import RaftConfig
+from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
 from orbit_net._transports.raft.applying.waiters import Applied
-from orbit_net._transports.raft.commands import NodeJoin, NodeLeave
+from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._transports.raft.node import RaftNode
 from orbit_net._transports.raft.storage.contract import check_storage
+from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 
@@ -179,7 +183,15 @@ class RaftConsensus(Openable):
 
     # --- application interface ---------------------------------------------------------------------
 
-    async def propose(self, command: RaftCommand, *, timeout: Timeout = None, forward: bool = True) -> Applied:
+    async def propose(
+        self,
+        command: RaftCommand,
+        *,
+        timeout: Timeout = None,
+        forward: bool = True,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Timeout = None,
+    ) -> Applied:
         """Replicate ``command`` and return once it has been applied on this node.
 
         :class:`NodeJoin` and :class:`NodeLeave` act like :meth:`add_node` and :meth:`remove_node`. An
@@ -189,10 +201,14 @@ class RaftConsensus(Openable):
         With ``RaftConfig(forward=True)``, any member accepts commands other than changes of members, and the call waits
         through an election. ``forward=False`` exempts this call, so that it fails unless this node is the leader.
 
+        A command with an ``idempotency_key`` is applied once. For ``idempotency_ttl``, by default ten minutes, a
+        repetition on any member returns the first index and result, which must be a JSON value. Such a call resends its
+        command until ``timeout``. A command that raises does not use up its key.
+
         Raises:
             NotLeader: This node is not the leader, and did not forward to one. The command will not be applied.
             ProposalDropped: The command was rejected or overwritten and will not be applied, for example because no
-                majority persists its log (Orbit-RS nodes do not).
+                majority persists its log (Orbit-RS nodes do not), or its key was used for another command.
             OutcomeUnknown: ``timeout`` (default ``proposal_timeout``) expired, or the node stopped meanwhile. If its
                 storage has failed, the error is also a :class:`StorageError`.
             StorageError: If it is no :class:`OutcomeUnknown`, the command had not left this node.
@@ -201,11 +217,26 @@ class RaftConsensus(Openable):
                 plain :class:`KeyValueStore`. It was not appended.
             ConfigurationError: The node was not started, or has no state machine. The command was not appended.
         """
+        if idempotency_key is not None:
+            return await self._propose_once(command, idempotency_key, idempotency_ttl, timeout, forward=forward)
+        if idempotency_ttl is not None:
+            raise ConfigurationError(NEEDS_KEY)
         if isinstance(command, NodeJoin):
             return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)
         if isinstance(command, NodeLeave):
             return Applied(await self.remove_node(command.node_id, timeout=timeout), None)
         return await self._node.propose(command, timeout=timeout, forward=forward)
+
+    @checkpoint_failures
+    async def _propose_once(
+        self, command: RaftCommand, name: str, ttl: Timeout, timeout: Timeout, *, forward: bool
+    ) -> Applied:
+        if isinstance(command, NodeJoin | NodeLeave):
+            raise ConfigurationError("a change of members takes no idempotency_key")
+        self._node.check_command(command)
+        data = encode_command(command)
+        key = key_for("propose", name, read_json(data), ttl)
+        return await SystemClient(self._node, forward=forward).propose(data, key, self.config.limit(timeout))
 
     async def read_index(self, *, timeout: Timeout = None, forward: bool = True) -> int:
         """Wait until the local state machine has applied everything committed before this call; return that index.

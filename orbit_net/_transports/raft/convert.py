@@ -29,8 +29,9 @@ from orbit_net._transports.raft.storage.encoding import (
     decode_entries,
     decode_membership,
     encode_entries,
-    encode_membership,
+    membership_field,
 )
+from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import (
@@ -60,6 +61,7 @@ ANY_TERM: Final = 2**63
 _new_entry: Final = builder(Entry)
 _new_entries: Final = list_builder(Entry)
 _new_request: Final = builder(AppendEntriesRequest)
+_ENABLE: Final = ENABLE.decode()
 _new_response: Final = builder(AppendEntriesResponse)
 
 
@@ -291,7 +293,12 @@ def forward_to_proto(request: ForwardRequest) -> PeerMessageProto:
         member_id=request.sender,
         session=request.session,
         number=request.number,
-        entries=[LogEntryProto(command=data.decode(), context=dict(context)) for data, context in request.commands],
+        entries=[
+            LogEntryProto(
+                command=data.decode(), membership=ENABLE_MARK if data == ENABLE else b"", context=dict(context)
+            )
+            for data, context in request.commands
+        ],
         read=request.is_read,
     )
     return PeerMessageProto(forward_request=message)
@@ -299,7 +306,7 @@ def forward_to_proto(request: ForwardRequest) -> PeerMessageProto:
 
 def forward_from_proto(message: ForwardRequestProto, target: str) -> ForwardRequest:
     """Decode a forwarded request. Raises :class:`DecodeError` if it has a membership."""
-    if any(row.membership for row in message.entries):
+    if any(row.membership not in (b"", ENABLE_MARK) for row in message.entries):
         raise DecodeError("a change of Raft members cannot be forwarded")
     commands = [(entry.command, entry.context) for entry in _entries_from_proto(message.entries)]
     sender = node_name(message.member_id)
@@ -360,7 +367,7 @@ def _entries_to_proto(entries: Sequence[Entry]) -> list[LogEntryProto]:
     if len(entries) >= LONG_LIST:
         with suppress(AttributeError, UnicodeDecodeError):
             commands = [each.command.decode() for each in entries if each.membership is None and not each.context]
-            if len(commands) == len(entries) and all(commands):
+            if len(commands) == len(entries) and all(commands) and _ENABLE not in commands:
                 return new_messages(
                     LogEntryProto,
                     term=[each.term for each in entries],
@@ -378,7 +385,7 @@ def _entry_to_proto(entry: Entry) -> LogEntryProto:
         command = _NO_OP if no_op else entry.command.decode()
     except (AttributeError, UnicodeDecodeError):
         command = _command_text(entry)
-    membership = b"" if entry.membership is None else encode_membership(entry.membership)
+    membership = b"" if entry.membership is None and entry.command != ENABLE else membership_field(entry)
     context = dict(entry.context) if entry.context else {}
     # Hot path: keywords would double the cost of the constructor.
     return LogEntryProto(entry.term, entry.index, command, entry.timestamp, membership, no_op, context)

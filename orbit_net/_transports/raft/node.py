@@ -61,11 +61,14 @@ from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
+from orbit_net._transports.raft.system.evaluator import Evaluator
+from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.raft.system.support import MemberSupport
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError, StorageError
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
+    from collections.abc import Awaitable, Callable, Collection, Iterable
     from random import Random
 
     from orbit_net._base.aio.closing import Caller
@@ -203,6 +206,8 @@ class RaftNode:
             a group. Set it before the start, and clear ``core.bootstrap.is_held`` once they have all responded.
         leader_listeners: Called when the leader may have changed. They must not block or raise.
         replies: Routes responses to the incoming calls that carried the requests.
+        system: The group's own state. On the leader, ``evaluator`` turns requests for it into entries.
+        support: Which members can apply those entries.
     """
 
     def __init__(
@@ -228,6 +233,10 @@ class RaftNode:
         self.config = config
         self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self.storage: Storage = MemoryStorage() if storage is None else storage
+        self.system = SystemState()
+        self.support = MemberSupport(str(node_id))
+        self.evaluator = Evaluator(self.system)
+        self.evaluator.objection = lambda: self.support.objection(self.started().core.log.membership.members)
         self.replies = ReplyRouter()
         self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))
         self.recognition = PeerAuthenticator(node_id, security)
@@ -290,8 +299,15 @@ class RaftNode:
         core.bootstrap.is_held = self.witnesses is not None
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self.driver = Driver(
-            core, self.storage, self.state_machine, self.config, send=router.send, changed=self._on_turn
+            core,
+            self.storage,
+            self.state_machine,
+            self.config,
+            evaluator=self.evaluator,
+            send=router.send,
+            changed=self._on_turn,
         )
+        self.support.is_reported = isinstance(transport, GrpcRaftTransport)
         self.driver.outcomes.send = getattr(transport, "_query_outcome", None)
         self.driver.outcomes.remember(conflict)
         self.transport = sender
@@ -330,7 +346,7 @@ class RaftNode:
         if conflict is not None:
             check_not_skipped(conflict)
         if data is not None:
-            await restore_at_start(machine, data)
+            await restore_at_start(machine, self.system, data)
         elif not (core.log.last_index or self._lacks_machine):
             initial = replace(core.log.snapshot, data=await take_initial_state(machine, directory_of(storage)))
             # With the hard state: this write may be the first, and the log must still be known as new afterwards.
@@ -402,21 +418,32 @@ class RaftNode:
         ``is_checked`` is for a built-in client, whose commands its state machine is known to act on.
         """
         try:
-            driver = self._here()
-            if not is_checked and isinstance(command, UserCommand):
-                if self._lacks_machine:
-                    raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
-                check_user_command(command)
-                if self._check_known is not None:
-                    self._check_known(command)
-            if forward and self._forwarder is not None:
-                return await self._forwarder.propose(encode_command(command), self.config.limit(timeout))
-            return Applied(
-                *await self._settle(driver, self.config.limit(timeout), driver.propose(encode_command(command)))
-            )
+            if not is_checked:
+                self.check_command(command)
+            return await self.propose_encoded(encode_command(command), self.config.limit(timeout), forward=forward)
         except Exception:
             await failure_checkpoint()
             raise
+
+    def check_command(self, command: RaftCommand) -> None:
+        """Raise unless the node has started, and its state machine can get ``command`` as it is."""
+        self._here()
+        if isinstance(command, UserCommand):
+            if self._lacks_machine:
+                raise ConfigurationError(NO_STATE_MACHINE % "propose a UserCommand")
+            check_user_command(command)
+            if self._check_known is not None:
+                self._check_known(command)
+
+    def propose_encoded(self, command: bytes, timeout: float, *, forward: bool = True) -> Awaitable[Applied]:
+        """Replicate an encoded command or a system request. Await the result."""
+        driver = self._here()
+        if forward and self._forwarder is not None:
+            return self._forwarder.propose(command, timeout)
+        return self._propose_here(driver, command, timeout)
+
+    async def _propose_here(self, driver: Driver, command: bytes, timeout: float) -> Applied:
+        return Applied(*await self._settle(driver, timeout, driver.propose(command)))
 
     async def _settle(self, driver: Driver, limit: float, waiter: PendingRequest) -> tuple[int, Any]:
         timer = driver.timers.add(driver.timers.now() + limit, waiter)

@@ -35,6 +35,7 @@ from orbit_net._transports.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._transports.raft.sending.routing import ReplyQueue
+from orbit_net._transports.raft.system.support import FORMAT_METADATA
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.server import Server, ServerSettings, current_call
@@ -130,6 +131,7 @@ class RaftService(RaftConsensusBase):
         refusal: BaseException | None = None
         self._recognition.limit(stream)
         try:
+            await stream.send_initial_metadata(metadata=FORMAT_METADATA)
             async with anyio.create_task_group() as tasks:
                 end_last(stream, tasks.cancel_scope.cancel)  # the other calls may be waiting for entries
                 tasks.start_soon(replies.send_all, stream)
@@ -152,6 +154,7 @@ class RaftService(RaftConsensusBase):
                             replies.put(await self._raft.ask(substitute))
                             continue
                         sender = message.sender
+                        self._raft.support.report(sender, stream.metadata)
                     else:
                         self._recognition.recheck(stream, message.sender)
                     # Responses to the peer's requests go back on this stream. Responses to ours arrive on the stream

@@ -9,12 +9,12 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from hashlib import blake2b
 from itertools import chain, combinations, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._actors.durable.encoding.conversion import Mismatch, Visitor, visiting
 from orbit_net._actors.durable.encoding.tags import inlined
+from orbit_net._transports.common.idempotency import SORTED_JSON, digest
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 _GENERATED: Final = re.compile(r'"(\d{4}-\d\d-\d\dT[\d:.+\-Z]+|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})"')
 """Timestamps and UUIDs, which a method typically makes afresh in each attempt."""
-_SORTED: Final = json.JSONEncoder(sort_keys=True)
 _SEARCHED: Final = 1 << 20
 """Characters that may be digested in the search for an older form of a call."""
 _MAX_DIGITS: Final = 100
@@ -97,7 +96,7 @@ class Fingerprint:
         text = self._text(
             *(visiting(unknown, definition.encode, *arguments) if unknown else definition.encode(*arguments))
         )
-        self.request = self.stable = _digest(text)
+        self.request = self.stable = digest(text)
         self._size = len(text)
         self._omitted: Collection[tuple[type, str]] = ()
         digests = []
@@ -106,8 +105,8 @@ class Fingerprint:
             with suppress(Mismatch):  # without its defaults, a named tuple in a union may be ambiguous
                 placed, named = visiting(omission, definition.encode, *arguments)
                 text = self._text(inlined(placed), inlined(named), visiting(_Omission(None), definition.defaults))
-            self.stable, self._omitted = _digest(text), omission.omitted
-            digests = [self.stable, _digest(self._text(*sent))]
+            self.stable, self._omitted = digest(text), omission.omitted
+            digests = [self.stable, digest(self._text(*sent))]
         if definition.has_decimals:
             with suppress(Mismatch):
                 placed, named = visiting(_Normalization(unknown), definition.encode, *arguments)
@@ -115,9 +114,9 @@ class Fingerprint:
                     inlined(placed), inlined(named), visiting(_Normalization(None), definition.defaults)
                 )
                 if normal != text:
-                    digests.append(_digest(normal))
+                    digests.append(digest(normal))
         if origin:
-            digests.append(_digest(origin + _GENERATED.sub("", text)))
+            digests.append(digest(origin + _GENERATED.sub("", text)))
         self.digests = " ".join(dict.fromkeys(digests))
 
     def _text(self, placed: Sequence[Any], named: Mapping[str, Any], defaults: Mapping[str, Any] = {}) -> str:
@@ -127,7 +126,7 @@ class Fingerprint:
             given = {name: one for name, one in given.items() if name not in defaults or one != defaults[name]}
         call = [self._definition.name, given, placed[len(names) :]]
         try:
-            return _SORTED.encode(call)
+            return SORTED_JSON.encode(call)
         except TypeError:  # keys of several types, in a default value without an annotation
             return json.dumps(call)
 
@@ -142,10 +141,6 @@ class Fingerprint:
         for fields in islice(gained, min(256, 4 + _SEARCHED // self._size)):
             with suppress(Mismatch):
                 arguments = visiting(_Omission(self._unknown, fields), self._definition.encode, *self._arguments)
-                if _digest(self._text(*arguments)) == request:
+                if digest(self._text(*arguments)) == request:
                     return True
         return False
-
-
-def _digest(text: str) -> str:
-    return blake2b(text.encode(), digest_size=8).hexdigest()

@@ -10,11 +10,12 @@ import anyio
 from orbit_net._actors.durable.definition import ActorDefinition
 from orbit_net._actors.durable.encoding import tags
 from orbit_net._actors.durable.encoding.conversion import Mismatch, Visitor, visiting
-from orbit_net._actors.durable.header import MAX_KEY, Header
+from orbit_net._actors.durable.header import Header
 from orbit_net._actors.durable.turns.turn_context import TurnContext
 from orbit_net._actors.reference import ActorRef, arguments_text
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._rpc.deadline import binding_deadline
+from orbit_net._transports.common.idempotency import check_key
 from orbit_net._transports.common.model.message import DurableInvocation, new_invocation
 from orbit_net._transports.streams.call_order import Line, Place, placed_invocation
 from orbit_net._transports.streams.chain import calling
@@ -56,9 +57,7 @@ class DurableRef(ActorRef):
         if not self._definition.stateful:
             name = self.reference.addressable_type
             raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
-        if not (isinstance(key, str) and 0 < len(key) <= MAX_KEY):
-            raise ConfigurationError(f"an idempotency key must be a string of 1 to {MAX_KEY} characters")
-        self._key = key
+        self._key = check_key(key)
 
     async def carry(
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None

@@ -34,6 +34,9 @@ from orbit_net._transports.raft.commands import decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
 from orbit_net._transports.raft.core.outcomes import Verdict
 from orbit_net._transports.raft.state_machine import companion_of_apply, is_incremental
+from orbit_net._transports.raft.system.entries import MARK
+from orbit_net._transports.raft.system.section import read_section
+from orbit_net._transports.raft.system.state import KeyedCommand
 from orbit_net.errors import RaftError, StateMachineFailed
 
 if TYPE_CHECKING:
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import Waiters
     from orbit_net._transports.raft.core.messages import Ready
     from orbit_net._transports.raft.state_machine import AnyStateMachine, StateMachine
+    from orbit_net._transports.raft.system.state import SystemState
 
 
 _log = logging.getLogger("orbit_net.raft")
@@ -66,12 +70,14 @@ class MachineFailed(RaftError):
 class Applier:
     """Applies entries and restores snapshots in log order, one batch per :meth:`work`, and resolves ``waiters``.
 
-    ``index`` is the last applied index. ``wake`` is called when :meth:`work` can continue after a pause.
+    System entries go to ``system``, and all others to ``machine``. ``index`` is the last applied index. ``wake`` is
+    called when :meth:`work` can continue after a pause.
     """
 
     def __init__(
         self,
         machine: AnyStateMachine,
+        system: SystemState,
         waiters: Waiters,
         outcomes: OutcomeExchange,
         index: int,
@@ -79,6 +85,7 @@ class Applier:
         wake: Callable[[], None],
     ) -> None:
         self.index = index
+        self.system = system
         self.stopped = False
         """Set when the node starts to close. No further entry is applied."""
         self.busy = False
@@ -97,6 +104,8 @@ class Applier:
         self._restoring: Generator[None, None, None] | None = None
         self._stepwise = _stepwise(machine)
         self._applying: Generator[int, None, Any] | None = None
+        self._keyed: KeyedCommand | None = None
+        """The command that is being applied, if its result needs a receipt."""
         self._budget = 0
         self._is_failure_logged = False
         self._not_applied_log = LogRateLimiter(OUTAGE)
@@ -167,7 +176,7 @@ class Applier:
     def _restore(self, snapshot: Snapshot) -> bool:
         """Run one restore step and return whether it was the last. A failure can leave the state inconsistent."""
         if self._restoring is None:
-            self._restoring = restoring(self._machine, snapshot.data)
+            self._restoring = restoring(self._machine, self.system, snapshot.data)
         try:
             next(self._restoring)
         except StopIteration:
@@ -213,12 +222,15 @@ class Applier:
                 return self._check_exception(entry, failure, is_logged=True)
         if self._applying is not None:
             return False
+        if self._keyed is not None:
+            result, self._keyed = self.system.record(entry.index, self._keyed, result), None
         if entry.index in self._waiters.entries or self._waiters.forwarded is not None:
             self._waiters.done(entry, result)
         return True
 
     def _check_exception(self, entry: Entry, error: Exception, *, is_logged: bool = False) -> bool:
         """Start the check of an exception of ``apply``, and return whether its entry is finished."""
+        self._keyed = None
         self._outcomes.history.record(entry.index)
         self._is_failure_logged = is_logged
         # A status is a response to the proposer, as in the key space, and not a failure.
@@ -257,8 +269,14 @@ class Applier:
         """Run or resume a command. If the budget ends first, ``_applying`` is set and the result means nothing."""
         steps, self._applying = self._applying, None
         if steps is None:
-            self.grown += len(entry.command)
-            command = decode_command(entry.command)
+            data = entry.command
+            self.grown += len(data)
+            if data.startswith(MARK):
+                outcome = self.system.apply(entry.index, data)
+                if not isinstance(outcome, KeyedCommand):
+                    return outcome
+                self._keyed, data = outcome, outcome.command
+            command = decode_command(data)
             if self._stepwise is None:
                 result = self._machine.apply(entry.index, command)
                 # A wrapper may hide an async apply. Any other coroutine is a result, for the proposer to await.
@@ -298,8 +316,15 @@ def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, N
     return steps
 
 
-def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None, None, None]:
-    """Restore ``machine`` from snapshot data, yielding between steps."""
+def restoring(machine: AnyStateMachine, system: SystemState, data: Iterable[bytes]) -> Generator[None, None, None]:
+    """Restore ``machine`` and ``system`` from snapshot data, yielding between steps."""
+    restored, rest = yield from read_section(data)
+    if rest is not None:  # otherwise the group has had no state machine, and so no command for one
+        yield from _restoring_machine(machine, rest)
+    system.replace_with(restored)
+
+
+def _restoring_machine(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None, None, None]:
     if is_incremental(machine):
         steps: Any = machine.restore_pieces(iter(data))
         if steps is not None:  # a plain method has restored in one step
@@ -309,11 +334,11 @@ def restoring(machine: AnyStateMachine, data: Iterable[bytes]) -> Generator[None
     completed("restore()", restore(b"".join(data)))
 
 
-async def restore_at_start(machine: AnyStateMachine, data: Iterable[bytes]) -> None:
-    """Restore ``machine`` on the event loop, and let other tasks run between batches of steps."""
+async def restore_at_start(machine: AnyStateMachine, system: SystemState, data: Iterable[bytes]) -> None:
+    """Restore both on the event loop, and let other tasks run between batches of steps."""
     now = clock()
     end = now() + _SECONDS
-    with closing(restoring(machine, data)) as steps:
+    with closing(restoring(machine, system, data)) as steps:
         for _ in steps:
             if now() >= end:
                 await checkpoint()

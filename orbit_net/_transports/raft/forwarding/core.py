@@ -23,6 +23,9 @@ earlier term may yet have to be.
 Reads are batched too, independently of commands. A read never joins a request that was already sent, because the leader
 may have chosen that request's index before the read began.
 
+The leader replaces a system request with an entry that has the request's ID. That ID stands for the command in rule 3,
+and no other caller has it. So only a timeout or a snapshot leaves the outcome of such a request unknown.
+
 A leader sends its requests to itself, so a change of role needs no further rule.
 """
 
@@ -35,6 +38,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._transports.raft.applying.unknown_outcome import after_sending
 from orbit_net._transports.raft.core.messages import not_leader
 from orbit_net._transports.raft.forwarding.messages import ForwardRequest
+from orbit_net._transports.raft.system.entries import MARK, identity_of
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
@@ -64,9 +68,9 @@ class _Batch:
     backoff: int = 1
     after: int = 0
     """An index that precedes all entries of this request."""
-    commands: frozenset[bytes] = frozenset()
+    identities: frozenset[bytes] = frozenset()
     results: dict[int, tuple[bytes, Any, Exception | None]] = field(default_factory=dict)
-    """The command, result and error of the applied entries that may be this request's, by index."""
+    """The identity, result and error of the applied entries that may be this request's, by index."""
     has_gap: bool = False
     """Whether ``results`` may lack such an entry."""
 
@@ -234,7 +238,8 @@ class ForwardingCore:
         request.commands = [(self._queued.pop(call), call.context) for call in calls]
         log = self._raft.log
         after = log.last_index if log.last_term == request.term else 0
-        return _Batch(request, calls, after=after, commands=frozenset([command for command, _ in request.commands]))
+        identities = frozenset([identity_of(command) for command, _ in request.commands])
+        return _Batch(request, calls, after=after, identities=identities)
 
     def _due(self, now: float, *batches: _Batch | None) -> list[ForwardRequest]:
         requests = []
@@ -319,14 +324,15 @@ class ForwardingCore:
             _complete(appended[0], result, error)
             return True
         batch = self._sent
-        if batch is None or entry.index <= batch.after or entry.command not in batch.commands:
+        if batch is None or entry.index <= batch.after or entry.term != batch.request.term:
             return False
-        if entry.term != batch.request.term:
+        identity = identity_of(entry.command)
+        if identity not in batch.identities:
             return False
         if len(batch.results) >= _MAX_RESULTS:
             batch.has_gap = True
             return False
-        batch.results[entry.index] = entry.command, result, error
+        batch.results[entry.index] = identity, result, error
         return True
 
     def restored(self, index: int, term: int) -> None:
@@ -347,10 +353,14 @@ class ForwardingCore:
             self._queue_again(lost)
             return
         self._sent = None
-        seen = {command for command, _, _ in batch.results.values()}
+        seen = {identity: index for index, (identity, _, _) in batch.results.items()}
         for call, position in batch.calls.items():
             command, _ = batch.request.commands[position]
-            if batch.has_gap or command in seen:
+            index = seen.get(identity_of(command))
+            if index is not None and command.startswith(MARK):
+                call.term, call.index = batch.request.term, index
+                _complete(call, *batch.results[index][1:])
+            elif batch.has_gap or index is not None:
                 call.fail(OutcomeUnknown("the Raft leader changed before it responded; the command may be applied"))
             else:
                 lost.append((call, command))

@@ -11,6 +11,7 @@ import anyio
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.raft.forwarding.messages import ForwardResponse
+from orbit_net._transports.raft.system.evaluator import LeaderNotReady
 from orbit_net.errors import NotLeader, ProposalDropped
 
 if TYPE_CHECKING:
@@ -68,11 +69,20 @@ class ForwardIntake:
             response = ForwardResponse(request.session, request.number, refusal=self._refusal(request))
             before = core.log.last_index
             if not response.refusal:
-                response.outcomes = [self._append(*command, received_at) for command in request.commands]
+                response.outcomes = self._append_all(request, received_at)
             if request.sender != core.id and core.log.last_index > before:
                 self._uncommitted.append(core.log.last_index)
         self._responses[key] = response
         reply(response)
+
+    def _append_all(self, request: ForwardRequest, received_at: float) -> list[tuple[int, str]]:
+        outcomes = []
+        try:
+            for command, context in request.commands:
+                outcomes.append(self._append(command, context, received_at))
+        except LeaderNotReady:  # the sender repeats the rest too, which keeps their order
+            outcomes += [(0, "")] * (len(request.commands) - len(outcomes))
+        return outcomes
 
     def _append(self, command: bytes, context: Context, received_at: float) -> tuple[int, str]:
         core = self._driver.core
@@ -80,6 +90,8 @@ class ForwardIntake:
             index = self._driver.append(command, context)
         except NotLeader:
             return 0, ""
+        except LeaderNotReady:
+            raise
         except ProposalDropped as error:
             return 0, str(error) if core.transferee is None else ""
         if context and observed.raft is not None:

@@ -30,6 +30,7 @@ from orbit_net._transports.raft.state_machine import NoStateMachine
 from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.writer import StorageWriter
+from orbit_net._transports.raft.system.entries import MARK
 from orbit_net.errors import (
     ConfigurationError,
     InternalError,
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.running.node_stats import NodeReport
     from orbit_net._transports.raft.state_machine import AnyStateMachine
     from orbit_net._transports.raft.storage.memory import Storage
+    from orbit_net._transports.raft.system.evaluator import Evaluator
 
 
 _log = logging.getLogger("orbit_net.raft")
@@ -75,6 +77,7 @@ class Driver:
         state_machine: AnyStateMachine,
         config: RaftConfig,
         *,
+        evaluator: Evaluator,
         send: Callable[[Message], None],
         changed: Callable[[], None],
     ) -> None:
@@ -94,7 +97,10 @@ class Driver:
             is_witness=not isinstance(state_machine, NoStateMachine),
             wake=self._ask_turn,
         )
-        self._applier = Applier(state_machine, self.waiters, self.outcomes, core.log.applied, wake=self._ask_turn)
+        self._evaluator = evaluator
+        self._applier = Applier(
+            state_machine, evaluator.state, self.waiters, self.outcomes, core.log.applied, wake=self._ask_turn
+        )
         self._compactor = Compactor(
             core,
             storage,
@@ -164,6 +170,8 @@ class Driver:
 
     def append(self, command: bytes, context: Context = ()) -> int:
         """Append a command to the leader's log inside a turn, and return its index. Raises like the core's method."""
+        if command.startswith(MARK):
+            return self._evaluator.append(self.core, self._applier.index, command, _now(), context)
         return self.core.propose(command, timestamp=_now(), context=context)
 
     def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:

@@ -237,6 +237,10 @@ class GrpcRaftTransport(Openable):
         if self._recognition is not None:
             self._recognition.report_cluster(peer, foreign=foreign)
 
+    def _report_metadata(self, peer: str, metadata: Mapping[str, Any]) -> None:
+        if (support := getattr(self._receiver, "support", None)) is not None:
+            support.report(peer, metadata)
+
     async def _run_peers(self, receiver: Receiver, task_status: TaskStatus[None]) -> None:
         async with anyio.create_task_group() as self._tasks:
             self._receiver = receiver
@@ -298,6 +302,7 @@ class GrpcRaftTransport(Openable):
             make_channel=self._channels.make,
             metadata=self._metadata,
             report_cluster=partial(self._report_cluster, name),
+            report_metadata=partial(self._report_metadata, name),
             silence=self._request_timeout,
             trusted=self._recognition is not None and self._recognition.trusts(name),
             first_address=self._first_addresses[name],

@@ -6,7 +6,7 @@ import logging
 from collections import deque
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
@@ -33,6 +33,7 @@ from orbit_net._transports.raft.core.messages import (
 )
 from orbit_net._transports.raft.peer_auth import is_from_other_cluster
 from orbit_net._transports.raft.storage.encoding import encode_membership
+from orbit_net._transports.raft.system.support import FORMAT_METADATA
 from orbit_net.errors import DecodeError, OrbitError, RpcError
 from orbit_net.proto.orbit.consensus import SnapshotChunkProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
@@ -81,6 +82,7 @@ class RaftPeer:
         make_channel: Creates the channel for each connection attempt.
         metadata: Returns the metadata for each call.
         report_cluster: Called with whether the peer has rejected the cluster ID.
+        report_metadata: Called with the peer's metadata for each stream, and with none if it gets unary calls.
         silence: Seconds without a response, or progress of a transfer, after which the connection is abandoned.
         trusted: The peer is listed in ``RaftConfig.trusted``. Without ``Exchange`` it is never sent a pre-vote.
         first_address: The address that the program gave first. It is logged if the peer fails at another one.
@@ -97,6 +99,7 @@ class RaftPeer:
         metadata: Callable[[], Mapping[str, str]],
         report_cluster: Callable[[bool], None],
         silence: float,
+        report_metadata: Callable[[Mapping[str, Any]], None] = lambda metadata: None,
         trusted: bool = False,
         first_address: str | None = None,
     ) -> None:
@@ -112,6 +115,7 @@ class RaftPeer:
         self._make_channel = make_channel
         self._metadata = metadata
         self._report_cluster = report_cluster
+        self._report_metadata = report_metadata
         self._silence = silence
         self._trusted = trusted
         self._outbox: deque[Message] = deque()
@@ -211,6 +215,7 @@ class RaftPeer:
                 # The peer did not process what was sent on the stream. Requeue it, since losing a vote request costs an
                 # election timeout.
                 self.legacy = True
+                self._report_metadata({})
                 self._outbox.extendleft(reversed(self._unproven))
                 await self._send_unary(stub)
 
@@ -228,7 +233,7 @@ class RaftPeer:
         """Run one stream. Returns True if it must be replaced, because the cluster ID that it presents is outdated."""
         failures: list[OrbitError] = []
         proven, is_outdated, metadata = False, False, self._metadata()
-        async with stub.exchange(metadata=metadata) as stream:
+        async with stub.exchange(metadata={**metadata, **FORMAT_METADATA}) as stream:
             stream.batch_writes = True
 
             async def receive() -> None:
@@ -240,6 +245,7 @@ class RaftPeer:
                         self._report_cluster(False)
                         if message_from_proto(answer, self._node).sender == self.peer:  # otherwise the outage lasts
                             self._outage_log.reset()
+                            self._report_metadata(stream.initial_metadata or {})
                     self._unproven.clear()
                     message = message_from_proto(answer, self._node)
                     if message.sender != self.peer:  # checked inline: this is the hot path

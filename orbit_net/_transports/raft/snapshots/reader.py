@@ -20,7 +20,8 @@ from anyio.lowlevel import checkpoint
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
 from orbit_net._transports.raft.snapshots.spool import IN_MEMORY, Spool
-from orbit_net._transports.raft.state_machine import is_incremental
+from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
+from orbit_net._transports.raft.system.section import section_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -39,7 +40,7 @@ BATCH_SECONDS: Final = 0.01
 
 
 class SnapshotReader:
-    """An iterator over the pieces of the state at ``index``. Use and close it on the event loop.
+    """An iterator over the pieces of the system state and the state machine at ``index``. Use it on the event loop.
 
     Create it only while the applier is between entries, and await :meth:`read_ahead` before iterating. It raises the
     state machine's exceptions. A large generator is spooled in ``directory``.
@@ -51,6 +52,7 @@ class SnapshotReader:
         """Bytes read so far."""
         self._applier = applier
         self._directory = directory
+        self._section = section_of(applier.system, has_machine=not isinstance(machine, NoStateMachine))
         self._pieces, self._may_be_live = begin_snapshot(machine)
         self._pauses_applier = False
         self._spooled: Iterator[bytes] = iter(())
@@ -63,6 +65,9 @@ class SnapshotReader:
         return self
 
     def __next__(self) -> bytes:
+        if (piece := next(self._section, None)) is not None:
+            self.size += len(piece)
+            return piece
         piece = next(self._spooled, None)
         if piece is None:
             piece = self._ahead.popleft() if self._ahead else self._read()

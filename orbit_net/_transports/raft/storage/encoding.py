@@ -12,6 +12,7 @@ from orbit_net._transports.common.feature_settings import MAX_RAFT_MEMBERS
 from orbit_net._transports.common.model.frozen import builder
 from orbit_net._transports.raft.core.membership import Membership, hinted, hints_of
 from orbit_net._transports.raft.core.messages import Entry
+from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeId
 
@@ -47,7 +48,7 @@ def encode_membership(membership: Membership | None) -> bytes:
 
 def decode_membership(data: bytes) -> Membership | None:
     """Decode the output of :func:`encode_membership`. Raises :class:`DecodeError` for an invalid membership."""
-    if data in (b"", b"{}"):  # earlier releases wrote the second form
+    if data in (b"", b"{}", ENABLE_MARK):  # earlier releases wrote the second form
         return None
     try:
         if len(data) > _MAX_BYTES:
@@ -115,11 +116,16 @@ def readable(membership: Membership) -> Membership:
     return membership
 
 
+def membership_field(entry: Entry) -> bytes:
+    """Return what an encoded entry has in the place of its membership."""
+    return ENABLE_MARK if entry.command == ENABLE else encode_membership(entry.membership)
+
+
 def encode_entries(entries: Iterable[Entry]) -> bytes:
     """Encode a sequence of entries."""
     parts: list[bytes] = []
     for entry in entries:
-        membership = b"" if entry.membership is None else encode_membership(entry.membership)
+        membership = b"" if entry.membership is None and entry.command != ENABLE else membership_field(entry)
         parts += (
             _HEAD.pack(entry.index, entry.term, entry.timestamp, len(entry.command), len(membership)),
             entry.command,

@@ -1,0 +1,87 @@
+"""The interface between transactions and the Raft group that replicates their data, which do not import each other.
+
+The group has one table of texts. A member submits a request, the leader evaluates it against the table, and the log
+carries the resulting writes. So only the leader needs to understand a request.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from orbit_net._transports.common.idempotency import IdempotencyKey
+
+Read: TypeAlias = "Callable[[str], str | None]"
+"""Returns the text of a row, or None."""
+
+
+class Evaluation(NamedTuple):
+    """The leader's result of a request.
+
+    Args:
+        is_success: Whether the request uses up its idempotency key.
+        result: A JSON value for the member that has submitted it.
+        writes: The new text of each row, or None to delete it.
+    """
+
+    is_success: bool
+    result: Any = None
+    writes: Mapping[str, str | None] = {}
+
+
+Execute: TypeAlias = "Callable[[Any, Read], Evaluation]"
+"""Evaluates the JSON value of a request. It runs on the leader, and must not wait."""
+
+
+class Verdict(Enum):
+    """What the group has done with a request."""
+
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    REPEATED = "repeated"
+    """Its key has a receipt, whose result is returned."""
+    KEY_REUSED = "reused"
+    """Its key has the receipt of another request."""
+    KEYS_FULL = "full"
+    TOO_LARGE = "large"
+
+
+class Outcome(NamedTuple):
+    """A request's committed outcome. If the group has refused it, ``result`` is the reason.
+
+    ``log_index`` is that of the request's entry, or for a repetition that of the first one.
+    """
+
+    verdict: Verdict
+    result: Any
+    log_index: int
+
+
+class Group(Protocol):
+    """One member's access to the table of its Raft group. The coroutines raise like ``RaftConsensus.propose``."""
+
+    @property
+    def table(self) -> Mapping[str, str]:
+        """This member's replica. It is current only directly after :meth:`read_index`."""
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether :meth:`wait_usable` would return immediately."""
+
+    async def wait_usable(self, timeout: float) -> None:
+        """Wait until a leader is known, and all members understand requests. No error leaves a request in doubt."""
+
+    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
+        """Have the leader evaluate a JSON value, and return once this member has applied the outcome.
+
+        The request takes effect at most once, and never after a later request of this member.
+        """
+
+    async def read_index(self, timeout: float) -> None:
+        """Wait until this member has applied everything that was committed before the call."""
+
+    def receipt(self, key: IdempotencyKey) -> Outcome | None:
+        """Return what a request with this key would get by this member's replica, or None for an unused key."""

@@ -1,0 +1,63 @@
+"""The format of system requests and system entries.
+
+Each is a JSON array of a format mark, a random ID, a kind and its fields. It starts with a space, which no encoded
+``RaftCommand`` does. A member proposes a request, and the leader appends an entry with the same ID in its place.
+
+======== ============= ==========================================================================================
+request  fields        entry
+======== ============= ==========================================================================================
+enable                 ``enable``
+request  key, value    ``writes``: whether it has succeeded, the result, the writes and a *stamp*
+command  key, command  ``command``: a stamp, whether an earlier entry may have used the key, and the command
+either                 ``repeat``: the index and the result of the first entry; or ``refusal``: a verdict, a reason
+======== ============= ==========================================================================================
+
+A stamp has a key's name and fingerprint, the leader's time and the key's expiry, both in Unix milliseconds.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Final
+
+from orbit_net._base.strict_json import read_own_json, write_json
+
+MARK: Final = b' ["orbit '
+"""The start of a request or an entry of any format."""
+_HEAD: Final = ' ["orbit 1","'
+_ID_BYTES: Final = 12
+_ID_END: Final = len(_HEAD) + 2 * _ID_BYTES
+
+
+def new_id() -> str:
+    """Return the ID for a request."""
+    return os.urandom(_ID_BYTES).hex()
+
+
+def encode(identity: str, *fields: Any) -> bytes:
+    """Return the request or the entry with an ID, a kind and its fields."""
+    return f'{_HEAD}{identity}",{write_json(fields)[1:]}'.encode()
+
+
+def decode(data: bytes) -> list[Any]:
+    """Return the ID, the kind and the fields. Raises :class:`ValueError`, also for another format."""
+    text = data.decode()
+    if not text.startswith(_HEAD):
+        raise ValueError("it has an unknown format")
+    try:
+        fields: list[Any] = read_own_json(text[1:])
+    except (StopIteration, RecursionError):
+        raise ValueError("it is not JSON") from None
+    return fields[1:]
+
+
+def identity_of(command: bytes) -> bytes:
+    """Return what a proposed command has in common with its entry: the ID of a system request, or else all of it."""
+    return command[:_ID_END] if command.startswith(MARK) else command
+
+
+ENABLE: Final = encode("00" * _ID_BYTES, "enable")
+"""The first system entry of a log. It shows that every member has reported that it can apply such entries."""
+ENABLE_MARK: Final = b"1"
+"""Stands in the place of that entry's membership, on disk and on the wire. 0.12.0 cannot decode it, and so refuses a
+log in which it would take system entries for the program's commands."""

@@ -1,0 +1,167 @@
+"""The leader's evaluation of system requests, which turns each into one entry.
+
+The leader evaluates a request against its *overlay*: the applied state, and on top of it the entries that it has
+appended since. So requests for one row need not wait for each other's commit. Three rules make that safe:
+
+1. A leader evaluates nothing until it has applied all entries of earlier terms.
+2. An entry is appended in the step that computes it, and the overlay ends with its term. A log that has the entry then
+   has all entries on which it rests.
+3. A failure is an entry too. So it is reported only once the entries on which it rests have committed.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_net._base.strict_json import write_json
+from orbit_net._transports.common.idempotency import IdempotencyKey
+from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.raft.core.messages import Role, not_leader
+from orbit_net._transports.raft.system.entries import ENABLE, decode, encode
+from orbit_net._transports.raft.system.receipts import MAX_RECEIPTS, REUSED, Receipt
+from orbit_net.errors import ProposalDropped
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from orbit_net._transports.common.replication import Execute
+    from orbit_net._transports.raft.core.messages import Context
+    from orbit_net._transports.raft.core.raft import RaftCore
+    from orbit_net._transports.raft.system.state import SystemState
+
+_FULL: Final = (
+    f"the Raft group has {MAX_RECEIPTS:,} idempotency keys, or 256 MB of their results, and accepts a new one only "
+    "when one has expired: pass a shorter idempotency_ttl"
+)
+
+
+class LeaderNotReady(ProposalDropped):
+    """The leader has yet to apply the entries of earlier terms."""
+
+
+class _Plan(NamedTuple):
+    """An entry, and what it adds to the overlay."""
+
+    entry: bytes
+    writes: Mapping[str, str | None] = {}
+    key: str | None = None
+    receipt: Receipt | None = None
+
+
+class Evaluator:
+    """Appends the entries of system requests to the log of a leader whose replica is ``state``.
+
+    Attributes:
+        execute: Evaluates the requests for the table.
+        objection: Returns why some member may not understand system entries.
+    """
+
+    def __init__(self, state: SystemState) -> None:
+        self.state = state
+        self.execute: Execute | None = None
+        self.objection: Callable[[], str | None] = lambda: None
+        self._term = 0
+        self._appended: deque[tuple[int, _Plan]] = deque()
+        self._rows: dict[str, tuple[int, str | None]] = {}
+        """The index and the text of the last write of each row in the overlay."""
+        self._receipts: dict[str, Receipt] = {}
+
+    def append(self, core: RaftCore, applied: int, request: bytes, now: int, context: Context = ()) -> int:
+        """Evaluate a request, append its entry, and return the index. Raises like :meth:`RaftCore.propose`.
+
+        ``applied`` is the index of the replica, and ``now`` the time in Unix milliseconds.
+        """
+        if core.role is not Role.LEADER:
+            raise not_leader(core.leader)
+        if request == ENABLE:
+            if not self.state.is_enabled and (objection := self.objection()) is not None:
+                raise ProposalDropped(objection)
+            return core.propose(request, timestamp=now, context=context)
+        if applied < core.tracker.start:
+            raise LeaderNotReady("the Raft leader is still applying the entries of earlier terms; try again later")
+        self._trim_overlay(core.term, applied)
+        try:
+            plan = self._plan(request, core.log.last_index + 1, now, core.config.max_bytes)
+        except (ValueError, TypeError, LookupError) as error:
+            raise ProposalDropped(f"the Raft leader {core.id} cannot evaluate the request: {error}") from error
+        index = core.propose(plan.entry, timestamp=now, context=context)
+        self._add_to_overlay(index, plan)
+        return index
+
+    # --- the overlay -----------------------------------------------------------------------------
+
+    def _trim_overlay(self, term: int, applied: int) -> None:
+        """Discard what is applied, and all of an earlier term."""
+        if term != self._term:
+            self._term, self._appended, self._rows, self._receipts = term, deque(), {}, {}
+        while self._appended and self._appended[0][0] <= applied:
+            index, plan = self._appended.popleft()
+            for row in plan.writes:
+                if self._rows[row][0] == index:
+                    del self._rows[row]
+            if plan.key is not None and self._receipts[plan.key] is plan.receipt:
+                del self._receipts[plan.key]
+
+    def _add_to_overlay(self, index: int, plan: _Plan) -> None:
+        self._appended.append((index, plan))
+        for row, text in plan.writes.items():
+            self._rows[row] = index, text
+        if plan.key is not None and plan.receipt is not None:
+            self._receipts[plan.key] = plan.receipt
+
+    def _read(self, row: str) -> str | None:
+        written = self._rows.get(row)
+        return self.state.table.get(row) if written is None else written[1]
+
+    # --- requests --------------------------------------------------------------------------------
+
+    def _plan(self, request: bytes, index: int, now: int, limit: int) -> _Plan:
+        identity, kind, fields, value = decode(request)
+        if not self.state.is_enabled:
+            raise ValueError("the log has no entry that enables it")
+        key = None if fields is None else IdempotencyKey(*fields)
+        if key is not None and (entry := self._answer_for_key(identity, kind, key, now)) is not None:
+            return _Plan(entry)
+        if kind == "command" and key is not None:
+            plan = self._plan_command(identity, key, value, index, now)
+        else:
+            plan = self._plan_writes(identity, key, value, index, now)
+        if len(plan.entry) > limit:
+            return _Plan(encode(identity, "refusal", Verdict.TOO_LARGE.value, too_large(len(plan.entry), limit)))
+        return plan
+
+    def _answer_for_key(self, identity: str, kind: str, key: IdempotencyKey, now: int) -> bytes | None:
+        """Return the entry for a request that must not run."""
+        stored = self.state.receipts.find(key.name, now)
+        receipt = stored or self._receipts.get(key.name)
+        if receipt is None:
+            is_full = self.state.receipts.is_full(now)
+            return encode(identity, "refusal", Verdict.KEYS_FULL.value, _FULL) if is_full else None
+        if stored is None and kind == "command":  # only the state machine will show whether the first one succeeds
+            return None
+        if receipt.fingerprint != key.fingerprint:
+            return encode(identity, "refusal", Verdict.KEY_REUSED.value, REUSED)
+        return encode(identity, "repeat", receipt.log_index, receipt.result)
+
+    def _plan_command(self, identity: str, key: IdempotencyKey, command: str, index: int, now: int) -> _Plan:
+        entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
+        return _Plan(entry, {}, key.name, Receipt(key.fingerprint, now + key.ttl, index, ""))
+
+    def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
+        if self.execute is None:
+            raise ValueError("it is not an EmbeddedNode")
+        evaluation = self.execute(value, self._read)
+        if key is None or not evaluation.is_success:
+            return _Plan(encode(identity, "writes", *evaluation, None), evaluation.writes)
+        receipt = Receipt(key.fingerprint, now + key.ttl, index, write_json(evaluation.result))
+        return _Plan(encode(identity, "writes", *evaluation, _stamp(key, now)), evaluation.writes, key.name, receipt)
+
+
+def too_large(size: int, limit: int) -> str:
+    """Return the reason for the refusal of a request or an entry of ``size`` bytes."""
+    return f"its log entry needs {size:,} bytes, and the limit is {limit:,}"
+
+
+def _stamp(key: IdempotencyKey, now: int) -> tuple[str, str, int, int]:
+    return key.name, key.fingerprint, now, now + key.ttl

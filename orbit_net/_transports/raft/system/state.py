@@ -1,0 +1,105 @@
+"""A member's replica of the system state, which applies system entries."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_json
+from orbit_net._transports.common.replication import Outcome, Verdict
+from orbit_net._transports.raft.system.entries import decode
+from orbit_net._transports.raft.system.receipts import Receipts, repetition
+from orbit_net.errors import StateMachineFailed
+
+MAX_RESULT: Final = 262_144
+"""Characters of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
+
+
+class KeyedCommand(NamedTuple):
+    """A command for the program's state machine, whose result needs a receipt with this ``stamp``."""
+
+    command: bytes
+    stamp: list[Any]
+
+
+class SystemState:
+    """The table and the receipts. ``is_enabled`` is whether the log has had a system entry."""
+
+    def __init__(self) -> None:
+        self.is_enabled = False
+        self.table: dict[str, str] = {}
+        self.receipts = Receipts()
+
+    def replace_with(self, other: SystemState) -> None:
+        """Take over the state of a snapshot."""
+        self.is_enabled, self.table, self.receipts = other.is_enabled, other.table, other.receipts
+
+    def apply(self, index: int, entry: bytes) -> Outcome | KeyedCommand | None:
+        """Apply a committed system entry. Raises :class:`StateMachineFailed` if this release cannot."""
+        try:
+            _, kind, *fields = decode(entry)
+            self.is_enabled = True
+            match kind:
+                case "writes":
+                    return self._write(index, *fields)
+                case "command":
+                    return self._admit(*fields)
+                case "repeat":
+                    return repetition(*fields)
+                case "refusal":
+                    verdict, reason = fields
+                    return Outcome(Verdict(verdict), reason, index)
+                case "enable":
+                    return None
+            raise ValueError("it is of an unknown kind")
+        except (ValueError, TypeError, AttributeError) as error:
+            raise StateMachineFailed(
+                f"cannot apply the system entry {index}: {error}. If a newer version of orbit_net wrote it, use that"
+            ) from error
+
+    def _write(
+        self,
+        index: int,
+        is_success: bool,
+        result: Any,
+        writes: dict[str, str | None],
+        stamp: list[Any] | None,
+    ) -> Outcome:
+        table = self.table
+        for row, text in writes.items():
+            if text is None:
+                table.pop(row, None)
+            else:
+                table[row] = text
+        if stamp is not None:
+            self._add_receipt(index, stamp, write_json(result))
+        return Outcome(Verdict.SUCCEEDED if is_success else Verdict.FAILED, result, index)
+
+    def _admit(self, stamp: list[Any], may_be_used: bool, command: str) -> Outcome | KeyedCommand:
+        """Return the command, unless it repeats one that was still in flight when the leader appended it.
+
+        In all other cases the leader has decided. A replica's own receipts could differ from the others', if its state
+        machine skips replayed commands.
+        """
+        name, fingerprint, now, _ = stamp
+        if may_be_used and (receipt := self.receipts.find(name, now)) is not None:
+            return receipt.outcome(fingerprint)
+        return KeyedCommand(command.encode(), stamp)
+
+    def record(self, index: int, keyed: KeyedCommand, result: Any) -> Outcome:
+        """Store the result that the state machine has returned for a command."""
+        self._add_receipt(index, keyed.stamp, _stored(result))
+        return Outcome(Verdict.SUCCEEDED, result, index)
+
+    def _add_receipt(self, index: int, stamp: list[Any], result: str) -> None:
+        name, fingerprint, now, expires = stamp
+        self.receipts.evict(now)
+        self.receipts.add(name, fingerprint, expires, index, result)
+
+
+def _stored(result: Any) -> str:
+    """Return a result's JSON, or nothing if a repetition could not get an equal value."""
+    try:
+        text = write_exact_keys(result)
+    except (TypeError, ValueError):
+        return ""
+    return text if len(text) <= MAX_RESULT and read_own_json(text) == result else ""

@@ -1,0 +1,38 @@
+"""Tracks which members can apply system entries. One that cannot would pass them to its state machine.
+
+Over gRPC, both ends of an ``Exchange`` stream report that in their metadata.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+_FORMAT: Final = "orbit-raft-system-format"
+FORMAT_METADATA: Final = {_FORMAT: "1"}
+
+
+class MemberSupport:
+    """What the peers of ``node`` have last reported. Without ``is_reported``, all are taken as current."""
+
+    def __init__(self, node: str) -> None:
+        self.is_reported = False
+        self._supports = {node: True}
+
+    def report(self, member: str, metadata: Mapping[str, Any]) -> None:
+        """Record the metadata of a member's stream."""
+        self._supports[member] = _FORMAT in metadata
+
+    def objection(self, members: Iterable[str]) -> str | None:
+        """Return why system entries cannot be enabled in a group of ``members``."""
+        lacking = sorted(member for member in members if not self._supports.get(member))
+        if not (lacking and self.is_reported):
+            return None
+        is_old = lacking[0] in self._supports
+        cause = "runs an older release or Orbit-RS: upgrade it" if is_old else "has not reported its release: start it"
+        return (
+            "the first use of idempotency keys or replicated participants needs orbit_net 0.13 or newer on every "
+            f"member of the Raft group. {lacking[0]} {cause}, or remove it"
+        )

@@ -1,0 +1,131 @@
+"""Proposes system requests: commands with an idempotency key, and requests for the group's table."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import anyio
+
+from orbit_net._transports.common.replication import Outcome, Verdict
+from orbit_net._transports.raft.applying.waiters import Applied
+from orbit_net._transports.raft.system.entries import ENABLE, encode, new_id
+from orbit_net._transports.raft.system.evaluator import LeaderNotReady, too_large
+from orbit_net._transports.raft.system.receipts import NOT_STORED
+from orbit_net._transports.raft.system.state import MAX_RESULT
+from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._transports.common.idempotency import IdempotencyKey
+    from orbit_net._transports.raft.node import RaftNode
+
+_NOT_STORED: Final = (
+    "the command with this idempotency key was applied in entry %d, but its result cannot be repeated: return a JSON "
+    f"value of at most {MAX_RESULT:,} characters from apply()"
+)
+
+
+class SystemClient:
+    """The :class:`~orbit_net._transports.common.replication.Group` of ``node``, which documents those methods."""
+
+    def __init__(self, node: RaftNode, *, forward: bool = True) -> None:
+        self._node = node
+        self._forward = forward
+
+    @property
+    def table(self) -> Mapping[str, str]:
+        """This member's replica."""
+        return self._node.system.table
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether a leader is known, and system entries are enabled."""
+        driver = self._node.driver
+        return driver is not None and driver.core.leader is not None and self._node.system.is_enabled
+
+    async def wait_usable(self, timeout: float) -> None:
+        """Wait for a leader, and enable system entries."""
+        deadline = anyio.current_time() + timeout
+        try:
+            if self._node.get_leader() is None:
+                await self._node.wait_leader(timeout)
+            await self._enable(deadline)
+        except OutcomeUnknown as error:
+            raise ProposalDropped(str(error)) from error
+
+    async def _enable(self, deadline: float) -> None:
+        """Have the log enable system entries. No error means that a caller's own request may have been appended."""
+        node, config = self._node, self._node.config
+        # A new leader has the reports of all running members within an election timeout.
+        refused_until = anyio.current_time() + config.election_timeout[1]
+        while not node.system.is_enabled:
+            try:
+                await node.read_index(timeout=_left(deadline), forward=self._forward)
+                if not node.system.is_enabled:
+                    await self._propose_enabling(_left(deadline))
+            except (OutcomeUnknown, ProposalDropped) as error:
+                limit = min(deadline, refused_until) if isinstance(error, ProposalDropped) else deadline
+                if anyio.current_time() + config.heartbeat_interval >= limit or node.started().stopped:
+                    raise ProposalDropped(str(error)) from error
+                await anyio.sleep(config.heartbeat_interval)
+
+    async def _propose_enabling(self, timeout: float) -> None:
+        leader = self._node.started().core.leader
+        if leader is not None and (objection := self._node.support.objection([leader])) is not None:
+            raise ProposalDropped(objection)
+        await self._node.propose_encoded(ENABLE, timeout, forward=self._forward)
+
+    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
+        """Have the leader evaluate a request, once system entries are enabled."""
+        data = encode(new_id(), "request", key, request)
+        if len(data) > (limit := self._node.config.core.max_bytes):
+            return Outcome(Verdict.TOO_LARGE, too_large(len(data), limit), 0)
+        outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
+        return outcome
+
+    async def read_index(self, timeout: float) -> None:
+        """Wait until this member has applied everything that was committed before the call."""
+        await self._node.read_index(timeout=timeout)
+
+    def receipt(self, key: IdempotencyKey) -> Outcome | None:
+        """Return what a request with this key would get by this member's replica."""
+        receipt = self._node.system.receipts.find(key.name, time.time_ns() // 1_000_000)
+        return None if receipt is None else receipt.outcome(key.fingerprint)
+
+    async def propose(self, command: bytes, key: IdempotencyKey, timeout: float) -> Applied:
+        """Apply a command of the state machine unless its key has a receipt, and return the first result."""
+        node, deadline = self._node, anyio.current_time() + timeout
+        await self._enable(deadline)
+        doubt: OutcomeUnknown | None = None
+        while True:
+            request = encode(new_id(), "command", key, command.decode())
+            try:
+                return _first_result((await node.propose_encoded(request, timeout, forward=self._forward)).result)
+            except (OutcomeUnknown, LeaderNotReady) as error:
+                doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                timeout = deadline - anyio.current_time() - node.config.tick
+                if timeout <= 0 or node.started().stopped:
+                    raise doubt or ProposalDropped(str(error)) from None
+            except (NotLeader, ProposalDropped) as error:
+                if doubt is None or isinstance(error, _Refusal):
+                    raise
+                raise doubt from error
+            await anyio.sleep(node.config.tick)
+
+
+class _Refusal(ProposalDropped):
+    """The group has refused a command in an entry, which follows those of its earlier copies."""
+
+
+def _first_result(outcome: Outcome) -> Applied:
+    if outcome.verdict not in (Verdict.SUCCEEDED, Verdict.REPEATED):
+        raise _Refusal(f"cannot propose the command: {outcome.result}")
+    if outcome.result is NOT_STORED:
+        raise RaftError(_NOT_STORED % outcome.log_index)
+    return Applied(outcome.log_index, outcome.result)
+
+
+def _left(deadline: float) -> float:
+    return max(0.0, deadline - anyio.current_time())
