@@ -7,25 +7,29 @@ other peers have confirmed that it is no member of their group, and it adds only
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
 from orbit_net._base.log.escape import printable
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.member.duties import CONFIG, MemberDuties
-from orbit_net._transports.raft.state_machine import check_state_machine
+from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
     from pathlib import Path
 
     from orbit_net._node.topology import Topology
+    from orbit_net._transports.common.replication import Evaluation, Read
     from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net.raft import IncrementalStateMachine, StateMachine
     from orbit_net.security import ClusterSecurity
+    from orbit_net.transactions import Behaviour, PostgresParticipant
 
 _PAUSE: Final = 0.1
 """Seconds between two requests to a peer that has not confirmed."""
@@ -42,12 +46,12 @@ class GroupMember(MemberDuties):
         self,
         topology: Topology,
         folder: Path,
-        state_machine: StateMachine | IncrementalStateMachine,
+        state_machine: StateMachine | IncrementalStateMachine | None,
         security: ClusterSecurity | None,
         client: ClaimClient,
+        participants: Mapping[str, Behaviour | PostgresParticipant],
     ) -> None:
-        check_state_machine(state_machine)
-        self._topology, self._client = topology, client
+        self._topology, self._client, self._participants = topology, client, participants
         self._voters = frozenset(map(str, topology.voters))
         self._is_lone = len(self._voters) == 1
         self.raft = RaftConsensus(
@@ -61,9 +65,18 @@ class GroupMember(MemberDuties):
         super().__init__(self.raft)
         self.service = RaftService(self.raft)
         self.node = node_of(self.raft)
+        self.node.evaluator.execute = self._execute_first
+        self.system = SystemClient(self.node)
         self.node.checks_members = False  # _watch reports each difference, by the name of the node's argument
         if self._is_lone:
             self.node.witnesses = topology.addresses
+
+    def _execute_first(self, request: Any, read: Read) -> Evaluation:
+        """Load the rules of transactions. A leader that runs none still gets the requests of its peers."""
+        from orbit_net._node.replication import executor_of  # noqa: PLC0415 - only if used
+
+        execute = self.node.evaluator.execute = executor_of(self._topology, self._participants)
+        return execute(request, read)
 
     @property
     def _has_log(self) -> bool:
@@ -81,13 +94,33 @@ class GroupMember(MemberDuties):
 
     async def run(self) -> None:
         """Found the group if that is due, and watch it until cancelled. Raises :class:`ConfigurationError`."""
-        if self._is_lone and not self._has_log:
+        is_new = not self._has_log
+        if self._is_lone and is_new:
             await self._confirm_no_group()
         self.node.started().core.bootstrap.is_held = False
         self.skip_first_timeout()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.watch_forwarding)
+            if is_new and not self._is_lone:
+                tasks.start_soon(self._enable_if_founder)
             await self._watch()
+
+    async def run_beside(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Do what :meth:`run` does beside ``task``, and raise the error that stops Raft."""
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self.run)
+            tasks.start_soon(task)
+            with suppress(OrbitError):  # raised below, outside an exception group
+                await self.raft.wait_stopped()
+            tasks.cancel_scope.cancel()
+        await self.raft.wait_stopped()
+
+    async def _enable_if_founder(self) -> None:
+        """Enable system entries while all members are up, as that needs. An older group waits for their first use."""
+        with suppress(OrbitError):  # a member runs 0.12.0, or Raft has stopped
+            await self.node.wait_until(lambda: self.node.get_leader() is not None, inf)
+            if self.node.is_leader():
+                await self.system.wait_usable(CONFIG.proposal_timeout)
 
     async def _confirm_no_group(self) -> None:
         own, unconfirmed = self._topology.own, self._topology.others

@@ -20,6 +20,7 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._node.folder import DataFolder
+from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.peer_check import check_peer
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.topology import read_topology
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from orbit_net._node.group import GroupMember
+    from orbit_net._node.replication import Replication
+    from orbit_net._transports.common.replication import Group
     from orbit_net._transports.transactions.claims.agreement import Agreement
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import NodeId
@@ -64,7 +67,7 @@ class EmbeddedNode(Openable):
     calls 30 s, which a block that has raised or is cancelled does not wait for. If a log or the state machine fails,
     the node stops listening, and the block is cancelled and raises that error.
 
-    A node with a new folder uses its built-in participants only once all its peers have responded. If one knows of
+    A node with a new folder uses its hosted participants only once all its peers have responded. If one knows of
     another folder, a newer copy or other ``hosts``, the context or its block raises :class:`ConfigurationError`.
 
     Args:
@@ -74,12 +77,13 @@ class EmbeddedNode(Openable):
         shared_log: In place of ``data``, the connection string of a PostgreSQL database. Several workers may then run
             this node, on one port. They have no ``state_machine``, and can host only a ``PostgresParticipant``. They
             also start while the database is down.
-        participants: The transaction participant of each actor type. The node uses those that it hosts.
-        hosts: The node that hosts each of those types, or several that share its actors. It must be the same on all
-            nodes. A node without peers hosts all its participants.
+        participants: The transaction participant of each actor type. The ``voters`` replicate the states of each
+            built-in one that has no host, which then survive the loss of any minority of them.
+        hosts: The node that alone stores a type, or several that share its actors. It must be the same on all nodes.
+            Without this argument, a node without peers hosts all its participants.
         state_machine: Makes the ``voters`` a Raft group that replicates it. Each of them accepts writes and reads.
             They found the group once all are up with empty logs. A later node waits for ``raft.add_node``.
-        voters: The peers that have a ``state_machine``, if not all do.
+        voters: The peers that have a ``state_machine`` or replicated participants, if not all do.
         invoke: Runs each invocation that arrives on a stream, as for :class:`~orbit_net.actors.OrbitConnectionService`.
         security: TLS, and the authentication of the peers. A client then needs a certificate or the secret to invoke,
             unless ``authenticate`` or ``security.authorize`` decides. Your own services are not guarded.
@@ -118,9 +122,16 @@ class EmbeddedNode(Openable):
         instance("insecure", insecure, bool, optional=False)
         instance("listen", listen, str)
         instance("replaces", replaces, str)
-        has_raft = state_machine is not None
         has_transactions = participants is not None or hosts is not None or shared_log is not None
-        self._topology = topology = read_topology(name, peers, voters, hosts, participants, has_raft=has_raft)
+        has_machine = state_machine is not None
+        self._topology = topology = read_topology(name, peers, voters, hosts, participants, has_machine=has_machine)
+        has_raft = has_machine or bool(topology.replicated_types)
+        if shared_log is not None and topology.replicated_types:
+            raise ConfigurationError(
+                f"no node hosts {topology.replicated_types[0]!r}, and one with shared_log cannot replicate it: pass "
+                "the same hosts to all nodes"
+            )
+        self._participants = participants or {}
         storage = _storage_of(data, shared_log, has_raft=has_raft, has_transactions=has_transactions, replaces=replaces)
         if has_transactions or (has_raft and topology.others):
             check_identifies_nodes(security)
@@ -135,6 +146,8 @@ class EmbeddedNode(Openable):
         self._transactions: TransactionNode | None = None
         self._agreement: Agreement | None = None
         self._group: GroupMember | None = None
+        self._lone_group: LoneGroup | None = None
+        self._replication: Replication | None = None
 
         self.health = HealthRegistry()
         """The statuses of both health services. The node sets ``readiness``; the other names are yours."""
@@ -143,43 +156,54 @@ class EmbeddedNode(Openable):
         if security is not None and security.secret is not None:
             services.append(security.service)
         if storage is not None:
+            has_keys = self._folder is not None and (has_raft or not topology.others)
             if has_transactions:
-                claims = self._add_transactions(storage, participants or {}, security, replaces)
+                claims = self._add_transactions(storage, security, replaces, has_group=has_keys)
                 services.append(self.transactions.service)
             else:
                 assert isinstance(storage, DataFolder)
                 claims = ClaimService(topology, lambda: storage.transactions / "votes", security)
                 services.append(claims)
-            if state_machine is not None:
-                services.append(self._add_raft(state_machine, security, claims))
+            if has_raft:
+                self._group = self._new_member(state_machine, security)
+                claims.group_members = self._group.members
+                services.append(self._group.service)
+            if has_transactions and has_keys:
+                self._add_replication(claims, security)
         if invoke is not None:
             services.append(self._connection_service(invoke, security))
         self.server: Server = NodeServer(services, topology, security, authenticate, self._step_aside)
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
 
     def _add_transactions(
-        self,
-        storage: DataFolder | str,
-        participants: Mapping[str, Behaviour | PostgresParticipant],
-        security: ClusterSecurity | None,
-        replaces: str | None,
+        self, storage: DataFolder | str, security: ClusterSecurity | None, replaces: str | None, *, has_group: bool
     ) -> ClaimService:
         from orbit_net._node.transactions import assemble_transactions  # noqa: PLC0415 - only if used
 
         self._transactions, self._agreement = assemble_transactions(
-            self._topology, storage, participants, security=security, replaces=replaces
+            self._topology, storage, self._participants, security=security, replaces=replaces, has_group=has_group
         )
         return self._agreement.service
 
-    def _add_raft(
-        self, machine: StateMachine | IncrementalStateMachine, security: ClusterSecurity | None, claims: ClaimService
-    ) -> object:
+    def _new_member(
+        self, machine: StateMachine | IncrementalStateMachine | None, security: ClusterSecurity | None
+    ) -> GroupMember:
         from orbit_net._node.group import GroupMember  # noqa: PLC0415 - only if used
 
         assert self._folder is not None
-        self._group = GroupMember(self._topology, self._folder.raft, machine, security, self._client)
-        claims.group_members = self._group.members
-        return self._group.service
+        return GroupMember(self._topology, self._folder.raft, machine, security, self._client, self._participants)
+
+    def _add_replication(self, claims: ClaimService, security: ClusterSecurity | None) -> None:
+        from orbit_net._node.replication import Replication  # noqa: PLC0415 - only if used
+
+        group: Group
+        if self._group is None:
+            group = self._lone_group = LoneGroup(partial(self._new_member, None, security))
+        else:
+            group = self._group.system
+        self._replication = Replication(
+            self._topology, self._participants, self.transactions, group, claims, self._client
+        )
 
     def _connection_service(self, invoke: Any, security: ClusterSecurity | None) -> object:
         from orbit_net._transports.streams.connection_service import OrbitConnectionService  # noqa: PLC0415 - only if used
@@ -241,6 +265,8 @@ class EmbeddedNode(Openable):
             await run_to_completion(partial(self._folder.check, has_logs=has_logs))
         if self._transactions is not None:
             await self._transactions.open()
+        if self._replication is not None:
+            await self._replication.placement.check()
         if self._group is not None:
             await self._group.open()
 
@@ -264,10 +290,19 @@ class EmbeddedNode(Openable):
         if self._group is not None:
             self._tasks.start_soon(self._stop_on_failure, self._group.raft.wait_stopped)
             self._tasks.start_soon(self._stop_on_failure, self._group.run)
+        if self._replication is not None:
+            self._start_replication(self._replication)
         if self._group is None and not self._has_shared_log:
             self.health.set(_READINESS, ServingStatus.SERVING)
         else:
             self._tasks.start_soon(self._follow_readiness)
+
+    def _start_replication(self, replication: Replication) -> None:
+        if self._lone_group is None:
+            self._tasks.start_soon(self._stop_on_failure, replication.placement.run)
+            self._tasks.start_soon(replication.engine.run)
+        else:
+            self._tasks.start_soon(self._stop_on_failure, partial(self._lone_group.run, replication.engine.run))
 
     async def _stop_on_failure(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -299,6 +334,8 @@ class EmbeddedNode(Openable):
         await self._become_ready()
         if self._agreement is not None:
             await self._agreement.try_to_agree()
+        if self._replication is not None:
+            await self._replication.placement.advance()
         self._check_running()
 
     async def _become_ready(self) -> None:

@@ -21,6 +21,7 @@ class Topology:
     addresses: Mapping[NodeId, TcpAddress]
     voters: tuple[NodeId, ...]
     hosts: Mapping[str, tuple[NodeId, ...]]
+    replicated_types: tuple[str, ...] = ()
     is_fixed: bool = True
 
     @property
@@ -38,17 +39,31 @@ class Topology:
         return str(self.addresses[peer])
 
 
-def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: Any, *, has_raft: bool) -> Topology:
+def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: Any, *, has_machine: bool) -> Topology:
     """Return the topology that a node's arguments describe. Raises :class:`ConfigurationError`."""
     instance("name", name, str, optional=False)
     addresses = _addresses(peers)
     if name not in peers:
         raise invalid_argument("name", name, f"one of the peers, {_listed(peers)}")
     voting = _nodes("voters", list(peers) if voters is None else voters, peers)
-    if voters is not None and (NodeId(name) in voting) is not has_raft:
-        remedy = "add it to voters, or omit state_machine" if has_raft else "pass state_machine, or drop it from voters"
-        raise ConfigurationError(f"{name} must have a state machine if it is a voter, and only then: {remedy}")
-    return Topology(NodeId(name), addresses, voting, _hosts(name, peers, hosts, participants))
+    placed = _hosts(name, peers, hosts, participants)
+    replicated = tuple(sorted(set(participants or ()) - set(placed)))
+    if voters is not None:
+        _check_voter(name, replicated, is_voter=NodeId(name) in voting, has_machine=has_machine)
+    return Topology(NodeId(name), addresses, voting, placed, replicated)
+
+
+def _check_voter(name: str, replicated: tuple[str, ...], *, is_voter: bool, has_machine: bool) -> None:
+    if replicated and not is_voter:
+        raise ConfigurationError(
+            f"{replicated[0]!r} has no host, so only the voters can use it: add {name} to voters, give that type a "
+            f"host, or omit it from the participants of {name}"
+        )
+    if is_voter is not (has_machine or bool(replicated)):
+        remedy = "pass state_machine, or drop it from voters" if is_voter else "add it to voters, or omit state_machine"
+        raise ConfigurationError(
+            f"{name} must have a state machine or replicated participants if it is a voter, and only then: {remedy}"
+        )
 
 
 def _listed(names: Collection[str]) -> str:
@@ -93,13 +108,12 @@ def _hosts(name: str, peers: Collection[str], hosts: Any, participants: Any) -> 
         if given is not None and not (isinstance(given, Mapping) and all(isinstance(key, str) for key in given)):
             raise invalid_argument(argument, given, "a dict whose keys are the names of actor types", secret=True)
     participants = participants or {}
-    if hosts is None:  # with peers, each node would take itself for the host, and keep a state of its own
+    if hosts is None:
         hosts = dict.fromkeys(participants, name) if len(peers) == 1 else {}
     placed = {actor_type: _nodes(f"hosts[{actor_type!r}]", names, peers) for actor_type, names in hosts.items()}
-    for actor_type in (*participants, *placed):
-        if not placed.get(actor_type):
-            example = {actor_type: min(peers)}
-            raise ConfigurationError(f"no node hosts {actor_type!r}: pass the same hosts to all nodes, as in {example}")
-        if NodeId(name) in placed[actor_type] and actor_type not in participants:
+    for actor_type, nodes in placed.items():
+        if not nodes:
+            raise ConfigurationError(f"no node hosts {actor_type!r}: name one, or omit it from hosts to replicate it")
+        if NodeId(name) in nodes and actor_type not in participants:
             raise ConfigurationError(f"the node {name} hosts {actor_type!r}: add that type to its participants")
     return placed

@@ -8,6 +8,7 @@ from orbit_net._transports.transactions.claims.agreement import Agreement
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.placement.hosts_resolver import resolver_of
+from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
 from orbit_net.errors import ConfigurationError
 from orbit_net.transactions import PostgresParticipant, TransactionNode
 
@@ -27,6 +28,7 @@ def assemble_transactions(
     *,
     security: ClusterSecurity | None,
     replaces: str | None,
+    has_group: bool,
 ) -> tuple[TransactionNode, Agreement]:
     """Return the components of a node whose ``storage`` is a folder, or the connection string of a shared log."""
     resolver = resolver_of(topology.hosts, topology.addresses)
@@ -34,9 +36,11 @@ def assemble_transactions(
         node = TransactionNode(topology.own, resolver, shared_log=storage, security=security)
         _tolerate_outage_at_start(node)
     else:
-        node = TransactionNode(
-            topology.own, resolver, directory=storage.transactions, security=security, replaces=replaces
-        )
+        node_class = _group_node_class() if has_group else TransactionNode
+        node = node_class(topology.own, resolver, directory=storage.transactions, security=security, replaces=replaces)
+    messenger = messenger_of(node.sender)
+    assert messenger is not None
+    messenger.voters = sorted(topology.voters, key=lambda voter: voter != topology.own)
     for actor_type in topology.hosted_types:
         if isinstance(storage, str) and not isinstance(participants[actor_type], PostgresParticipant):
             raise ConfigurationError(
@@ -47,6 +51,12 @@ def assemble_transactions(
     agreement = host_of(node.participants).admission
     assert isinstance(agreement, Agreement)
     return node, agreement
+
+
+def _group_node_class() -> type[TransactionNode]:
+    from orbit_net._node.replication import GroupTransactionNode  # noqa: PLC0415 - only if used
+
+    return GroupTransactionNode
 
 
 def _tolerate_outage_at_start(node: TransactionNode) -> None:

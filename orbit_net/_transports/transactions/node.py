@@ -98,6 +98,7 @@ class TransactionNode(Openable):
     """
 
     _served_as = "node.service"
+    _coordinator_class = TransactionCoordinator
 
     def __init__(
         self,
@@ -141,7 +142,7 @@ class TransactionNode(Openable):
         self.participants = DurableParticipants(node_id, self.sender, log=votes, config=participant_config)
         """The participants that this node hosts, with their states and votes."""
         if shared_log is None:
-            self.coordinator = TransactionCoordinator(node_id, self.sender, log=log, config=config)
+            self.coordinator = self._coordinator_class(node_id, self.sender, log=log, config=config)
             """Runs transactions, as with ``transact()`` and ``snapshot()``."""
         else:
             self.coordinator = _replica(node_id, self.sender, shared_log, config)

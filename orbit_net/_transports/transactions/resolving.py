@@ -16,6 +16,7 @@ from orbit_net._base.validation import invalid_argument, several
 from orbit_net._transports.transactions.convert import TransactionIdConverter, TransactionStateConverter
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.serving.status import status_of
+from orbit_net._transports.transactions.transaction_id import is_decided_by_group
 from orbit_net.errors import ConfigurationError, OrbitError, TransactionRefused
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.transactions import TransactionStatusRequest
@@ -61,7 +62,9 @@ class Resolution:
         lost = self._find(coordinator, witnesses | listed | seen)
         if lost in listed:  # one that is only down may still have its decisions
             witnesses.add(lost)
-        return await self._resolve([each for each in in_doubt if each.coordinator == lost], sorted(witnesses))
+        # A Raft group may have committed what no host has yet, and its transactions end without an operator.
+        orphans = [each for each in in_doubt if each.coordinator == lost and not is_decided_by_group(each)]
+        return await self._resolve(orphans, sorted(witnesses))
 
     def _find(self, given: object, known: Collection[NodeId]) -> NodeId:
         """Return the node with this ID, printed ID or key."""

@@ -33,6 +33,9 @@ NIL_UUID: Final = "00000000-0000-0000-0000-000000000000"
 """The ID of no transaction; see :mod:`.key_forms`."""
 _MARK_START: Final = 24
 """The position of a UUID's last group, whose 48 bits mark the transactions of a decision log."""
+_VERSION: Final = 14
+_GROUP_VERSION: Final = "8"
+"""The position of a UUID's version, and the version for custom uses (RFC 9562 §5.8)."""
 SLOT_BITS: Final = 16
 """The low bits of a log ID, in which alone the slots of a shared log differ."""
 SHARED_NUMBERS: Final = 1 << 62
@@ -192,12 +195,20 @@ def is_shared(identity: TransactionId) -> bool:
     return SHARED_NUMBERS <= identity.number < _INT64 and 0 < identity.log_id < _INT64
 
 
+def is_decided_by_group(identity: TransactionId) -> bool:
+    """Return whether a transaction's outcome is in a Raft group's log, and not in its coordinator's.
+
+    The version of its UUID shows that, since every store of a participant keeps the UUID.
+    """
+    return identity.id[_VERSION] == _GROUP_VERSION and identity.log_id != 0
+
+
 def family_of(log_id: int) -> int:
     """Return what the IDs of the slots of one shared log have in common."""
     return log_id >> SLOT_BITS << SLOT_BITS
 
 
-def marked_uuid(log_id: int, random: Random | None) -> str:
+def marked_uuid(log_id: int, random: Random | None, *, is_for_group: bool = False) -> str:
     """Return a new UUID that :func:`is_marked` recognises as belonging to this decision log, or run of one.
 
     Orbit-RS participants omit the log ID from their messages. The mark still distinguishes the log's transactions from
@@ -205,6 +216,8 @@ def marked_uuid(log_id: int, random: Random | None) -> str:
     """
     uuid = uuid4() if random is None else UUID(int=random.getrandbits(128), version=4)
     start = str(uuid)[:_MARK_START]
+    if is_for_group:
+        start = start[:_VERSION] + _GROUP_VERSION + start[_VERSION + 1 :]
     return start + _mark(start, log_id)
 
 

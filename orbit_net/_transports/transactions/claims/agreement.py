@@ -35,13 +35,14 @@ from orbit_net._transports.transactions.claims.plan import Plan, plan_claim
 from orbit_net._transports.transactions.claims.rules import Judge, obsolete_replaces
 from orbit_net._transports.transactions.participating.log_query import has_other_log
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
-from orbit_net._transports.transactions.storage.marks import HOSTS
+from orbit_net._transports.transactions.storage.marks import HOSTS, REPLICATING, read_mark
 from orbit_net._transports.transactions.storage.starts import add_start
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError, StorageError, TransactionRefused
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Collection
+    from pathlib import Path
 
     from orbit_net._transports.transactions.claims.peers import ListedPeers
     from orbit_net._transports.transactions.claims.service import ClaimService
@@ -176,6 +177,7 @@ class Agreement:
             starts = await run_to_completion(add_start, log.directory, log.log_id)
             self._log = replace(self._log, log_id=log.log_id, folder=str(log.directory.parent), starts=starts)
             if self._host.types:
+                await run_to_completion(_check_not_replicating, log.directory, self._host.types)
                 await self._read_record()
         self._planned_types = -1
         if (objection := obsolete_replaces(self._log) or self._current.objection) is not None:
@@ -426,3 +428,13 @@ class Agreement:
         """Raise like :meth:`check_state`."""
         self._check_agreed(actor)
         self._placement.check_vote(actor, transaction_id)
+
+
+def _check_not_replicating(log: Path, hosted: Collection[str]) -> None:
+    """Raise :class:`ConfigurationError` for a hosted type of which the Raft group may have states. Blocks."""
+    for actor_type in read_mark(log / REPLICATING, list) or ():
+        if actor_type in hosted:
+            raise ConfigurationError(
+                f"{actor_type!r} cannot have a host: replicate_states() has marked {log.parent} for a move into the "
+                "Raft group. Omit that type from hosts; a node without peers then needs hosts={}"
+            )

@@ -22,7 +22,7 @@ from orbit_net.proto.orbit.embedded.services import ClaimServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Sequence
 
     from orbit_net._transports.transactions.claims.claim import Claim
     from orbit_net._transports.transactions.claims.peers import Peers
@@ -62,9 +62,9 @@ class ClaimClient:
         response = await self._call(peer, lambda stub: stub.check_claim(request, timeout=timeout, retry=False))
         return None if response is None else response.objection
 
-    async def describe(self, peer: NodeId) -> NodeDescription | None:
-        """Return what a peer runs."""
-        route = Route(caller=str(self._peers.own), callee=str(peer))
+    async def describe(self, peer: NodeId, actor_types: Sequence[str] = ()) -> NodeDescription | None:
+        """Return what a peer runs, and on which nodes it knows states of ``actor_types``."""
+        route = Route(caller=str(self._peers.own), callee=str(peer), actor_types=list(actor_types))
         return await self._call(peer, lambda stub: stub.describe(route, timeout=LONG_TIMEOUT))
 
     async def _call(self, peer: NodeId, call: Callable[[ClaimServiceStub], Awaitable[Response]]) -> Response | None:

@@ -9,16 +9,16 @@ import anyio
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
+from orbit_net._transports.transactions.claims.claim import Claim
 from orbit_net._transports.transactions.claims.peers import hosts_by_name
 from orbit_net._transports.transactions.claims.rules import Judge
-from orbit_net._transports.transactions.storage.hosts import read_hosts, write_hosts
+from orbit_net._transports.transactions.storage.hosts import GROUP, read_hosts, write_hosts
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
-    from orbit_net._transports.transactions.claims.claim import Claim
     from orbit_net._transports.transactions.claims.peers import Peers
     from orbit_net._transports.transactions.storage.hosts import Host
 
@@ -64,6 +64,19 @@ class ClaimRecord:
     async def read(self) -> Judge:
         """Return the rules with the current record."""
         return Judge(self._name, self._hosts, await run_to_completion(self._store.read))
+
+    def expect_in_group(self, actor_types: Iterable[str]) -> None:
+        """Add the node's replicated types to the hosts of its arguments."""
+        self._hosts |= dict.fromkeys(actor_types, (GROUP,))
+
+    async def record_group(self, actor_type: str) -> None:
+        """Record that the Raft group has the states of a type, in place of any former hosts."""
+        # A log ID makes the entry count, for 0.12.0 too.
+        claim = Claim(GROUP, {actor_type: (GROUP,)}, frozenset([actor_type]), log_id=1)
+        async with self._lock:
+            judge = await self.read()
+            if (record := judge.record_with(claim)) != judge.record:
+                await run_to_completion(self._store.write, record)
 
     async def check(self, claim: Claim) -> str | None:
         """Return the objection to a claim. Otherwise store it, if it is binding."""

@@ -18,10 +18,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from orbit_net._transports.transactions.storage.hosts import Host
+from orbit_net._transports.transactions.storage.hosts import GROUP, Host
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from orbit_net._transports.transactions.claims.claim import Claim
 
@@ -71,6 +71,8 @@ class Judge:
     def _expected_hosts(self, claim: Claim, actor_type: str) -> tuple[str, ...]:
         """Return the hosts that a claim must have for a type, or none if any will do."""
         recorded, given = self.recorded_hosts(actor_type), self.hosts.get(actor_type, ())
+        if recorded == (GROUP,):
+            return recorded
         if actor_type not in claim.stored_types:
             is_stored_here = self.name in recorded and recorded == given and self.record[self.name].log_id != 0
             return recorded if claim.is_starting and is_stored_here else ()
@@ -100,13 +102,15 @@ class Judge:
         return record
 
 
-def other_hosts(node: str, actor_type: str, hosts: Iterable[str], judge: str, expected: Iterable[str]) -> str:
+def other_hosts(node: str, actor_type: str, hosts: Iterable[str], judge: str, expected: Collection[str]) -> str:
     """Return the objection of the node ``judge`` to the hosts that ``node`` has for a type."""
     source = "its folder was last used with" if node == judge else f"{judge} has"
+    remedy = "To change the hosts of stored states, stop all nodes and run orbit_net.transactions.move_states()"
+    if GROUP in expected:
+        remedy = "The states of a replicated type stay in the group, so it can have no host"
     return (
         f"{node} places {actor_type!r} on {', '.join(hosts) or 'no node'}, but {source} it on {', '.join(expected)}. "
-        "Pass the same hosts to all nodes. To change the hosts of stored states, stop all nodes and run "
-        "orbit_net.transactions.move_states()"
+        f"Pass the same hosts to all nodes. {remedy}"
     )
 
 

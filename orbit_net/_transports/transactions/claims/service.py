@@ -12,7 +12,7 @@ from orbit_net._transports.common.auth.member_gate import MemberGate
 from orbit_net._transports.transactions.claims.claim import claim_from_proto
 from orbit_net.errors import ConfigurationError, DecodeError, StorageError
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.embedded import ClaimResponse, NodeDescription
+from orbit_net.proto.orbit.embedded import ClaimResponse, NodeDescription, Placement
 from orbit_net.proto.orbit.embedded.services import ClaimServiceBase
 from orbit_net.server import current_call
 from orbit_net.status import Status
@@ -35,12 +35,16 @@ class ClaimService(ClaimServiceBase):
 
     Attributes:
         group_members: Returns the members of the node's Raft group.
+        replicated_types: The actor types that the node replicates.
+        moving_types: Returns those whose states it has yet to move into the group.
         on_peer_start: Called with a peer that is about to listen.
         own_objection: Returns why the node's own states contradict its list, which no new host may then rely on.
     """
 
     def __init__(self, peers: Peers, storage: Callable[[], Path] | str, security: ClusterSecurity | None) -> None:
         self.group_members: Callable[[], Collection[str]] = tuple
+        self.replicated_types: Collection[str] = ()
+        self.moving_types: Callable[[], Collection[str]] = tuple
         self.on_peer_start: Callable[[NodeId], None] = lambda peer: None
         self.own_objection: Callable[[], Awaitable[str | None]] | None = None
         self._peers = peers
@@ -74,10 +78,27 @@ class ClaimService(ClaimServiceBase):
         return ClaimResponse(objection=objection or "")
 
     async def describe(self, request: Route) -> NodeDescription:
-        """Return the members of this node's Raft group, and the actor types that it hosts."""
+        """Return the members of this node's Raft group, its actor types, and what it knows of others' states."""
         self._authenticate(request)
         hosted = [actor_type for actor_type, nodes in self._peers.hosts.items() if self._peers.own in nodes]
-        return NodeDescription(members=sorted(self.group_members()), actor_types=hosted)
+        return NodeDescription(
+            members=sorted(self.group_members()),
+            actor_types=hosted,
+            replicated_types=sorted(self.replicated_types),
+            stored=await self._stored(request.actor_types) if request.actor_types else [],
+        )
+
+    async def _stored(self, actor_types: Collection[str]) -> list[Placement]:
+        moving = set(self.moving_types())
+        try:
+            judge = await self.record.read()
+        except StorageError as error:
+            raise GRPCError(Status.UNAVAILABLE, str(error)) from error
+        placements = []
+        for actor_type in actor_types:
+            own = [judge.name] if actor_type in moving else []
+            placements.append(Placement(actor_type=actor_type, hosts=sorted({*judge.recorded_hosts(actor_type), *own})))
+        return placements
 
     def _authenticate(self, route: Route | None) -> NodeId:
         own = self._peers.own

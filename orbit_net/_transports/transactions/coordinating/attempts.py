@@ -6,6 +6,7 @@ refusal of a healthy participant. So attempts are also sent at growing intervals
 
 from __future__ import annotations
 
+from functools import partial
 from inspect import isawaitable
 from random import Random
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -20,6 +21,7 @@ from orbit_net.errors import ConfigurationError, OrbitError, TransactionAborted,
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
+    from orbit_net._transports.common.idempotency import IdempotencyKey
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
     from orbit_net._transports.transactions.core.messages import TransactionOperation
     from orbit_net._transports.transactions.sending.outages import Obstacle
@@ -54,6 +56,8 @@ class Attempts:
         self._end = self._start + limit
         self._send_at = self._start
         """From this time on, the next attempt cannot be skipped."""
+        self._is_for_group: bool | None = None
+        self._key: IdempotencyKey | None = None
 
     async def commit(self, operations: Sequence[TransactionOperation]) -> Mapping[AddressableReference, str]:
         """Commit operations, and return what the actors have sent with their votes."""
@@ -63,7 +67,7 @@ class Attempts:
                 await self._engine.add_operation(transaction.id, operation)
             return transaction
 
-        return (await self._repeat(add_all, has_fixed_operations=True)).states
+        return (await self._repeat(partial(self._in_transaction, add_all))).states
 
     async def run(self, function: Callable[[OpenTransaction], Awaitable[T]]) -> T:
         """Run a program's function in a transaction until that commits, and return its last result."""
@@ -75,33 +79,45 @@ class Attempts:
                     raise ConfigurationError("transact() needs an 'async def' function that has no 'yield'")
                 return await pending
 
-        return await self._repeat(call, has_fixed_operations=False)
+        return await self._repeat(partial(self._in_transaction, call), is_function=True)
 
-    async def _repeat(self, work: Callable[[OpenTransaction], Awaitable[T]], *, has_fixed_operations: bool) -> T:
+    async def _in_transaction(self, work: Callable[[OpenTransaction], Awaitable[T]], attempt: Attempt) -> T:
+        async with self._engine.transaction(self._vote_timeout, self._count, attempt) as transaction:
+            result = await work(transaction)
+            if attempt.is_function:
+                self._before_commit(attempt, result)
+            attempt.is_committing = True
+        return result
+
+    def _before_commit(self, attempt: Attempt, result: object) -> None:
+        """Receive the result of a program's function."""
+
+    async def _repeat(self, once: Callable[[Attempt], Awaitable[T]], *, is_function: bool = False) -> T:
         if self._engine.wait_for_log is not None:
             with anyio.CancelScope(deadline=self._end):
                 await self._engine.wait_for_log()
         while True:
-            attempt = Attempt(may_be_empty=not has_fixed_operations, skippable_until=self._skippable_until())
-            is_committing = False
+            attempt = Attempt(
+                is_function=is_function,
+                skippable_until=self._skippable_until(),
+                deadline=self._end,
+                is_for_group=self._is_for_group,
+                key=self._key,
+            )
             try:
-                async with self._engine.transaction(self._vote_timeout, self._count, attempt) as transaction:
-                    result = await work(transaction)
-                    is_committing = True
+                return await once(attempt)
             except Exception as error:
-                abort = _as_abort(error, attempt, is_committing=is_committing)
+                abort = _as_abort(error, attempt)
                 is_over = anyio.current_time() >= self._end and attempt.skipped_for is None
                 if abort is None or not abort.retryable or is_over:
                     if abort is None or abort is error:
                         raise
                     raise abort from error
-            else:
-                return result
             finally:
                 abort, attempt.failed_reads = None, ()  # their tracebacks refer to this frame
             self._count += 1
             await anyio.sleep(self._backoff())
-            if has_fixed_operations:  # a program's function may turn to other actors
+            if not is_function:  # a program's function may turn to other actors
                 await self._wait_out(attempt.skipped_for)
 
     async def _wait_out(self, outage: Obstacle | None) -> None:
@@ -126,9 +142,9 @@ class Attempts:
         return f"<Attempts, {self._count} failed>"
 
 
-def _as_abort(error: Exception, attempt: Attempt, *, is_committing: bool) -> TransactionAborted | None:
+def _as_abort(error: Exception, attempt: Attempt) -> TransactionAborted | None:
     """Return the abort that the error of a commit or of reads stands for, or None for any other error."""
-    if is_committing:
+    if attempt.is_committing:
         return error if isinstance(error, TransactionAborted) else None
     causes = list(_leaves(error))  # a function may read in a task group
     reads = [read for read in attempt.failed_reads if read in causes and not _is_misuse(read)]

@@ -22,11 +22,12 @@ from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
+from orbit_net._transports.common.idempotency import NEEDS_KEY
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, operations_of
 from orbit_net._transports.transactions.core.read import reading
-from orbit_net.errors import TransactionRefused
+from orbit_net.errors import ConfigurationError, TransactionRefused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -73,6 +74,8 @@ class TransactionCoordinator(Openable):
         await coordinator.transact([(alice, "debit", {"amount": 100}), (bob, "credit", {"amount": 100})])
     """
 
+    _engine_class = CoordinatorEngine
+
     def __init__(
         self,
         node_id: NodeId,
@@ -82,7 +85,7 @@ class TransactionCoordinator(Openable):
         config: TransactionConfig | None = None,
         random: Random | None = None,
     ) -> None:
-        self._engine = CoordinatorEngine(node_id, sender, log=log, config=config, random=random)
+        self._engine = self._engine_class(node_id, sender, log=log, config=config, random=random)
 
     @property
     def node_id(self) -> NodeId:
@@ -181,7 +184,7 @@ class TransactionCoordinator(Openable):
         Raises:
             TransactionAborted: A participant voted no, was unreachable or timed out. Nothing takes effect, and the
                 reachable participants have been notified.
-            TransactionInDoubt: The log failed or stalled, or the coordinator stopped.
+            TransactionInDoubt: The log or the Raft group failed or stalled, or the coordinator stopped.
             TransactionError: A participant that voted yes reports that it cannot commit.
             TransactionRefused: The transaction has no operations, or its commit was already requested.
         """
@@ -205,7 +208,13 @@ class TransactionCoordinator(Openable):
 
     @overload
     async def transact(
-        self, operations: Iterable[OperationLike], *, within: Timeout = None, vote_timeout: Timeout = None
+        self,
+        operations: Iterable[OperationLike],
+        *,
+        within: Timeout = None,
+        vote_timeout: Timeout = None,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Timeout = None,
     ) -> Mapping[AddressableReference, str]: ...
 
     @overload
@@ -215,6 +224,8 @@ class TransactionCoordinator(Openable):
         *,
         within: Timeout = None,
         vote_timeout: Timeout = None,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Timeout = None,
     ) -> T: ...
 
     @checkpoint_failures
@@ -224,6 +235,8 @@ class TransactionCoordinator(Openable):
         *,
         within: Timeout = None,
         vote_timeout: Timeout = None,
+        idempotency_key: str | None = None,
+        idempotency_ttl: Timeout = None,
     ) -> Any:
         """Commit operations as one transaction, retrying conflicts and outages. It returns only after a commit.
 
@@ -239,6 +252,10 @@ class TransactionCoordinator(Openable):
                 also be a :class:`TransactionOperation`. Or the function that adds the operations.
             within: The time after which no further attempt starts, by default 30 s.
             vote_timeout: The time for which each attempt waits for its votes, by default ``config.timeout``.
+            idempotency_key: Makes the call commit once, on a node with a Raft group. A repetition on any member returns
+                the first result, which for a function must be a JSON value. An abort does not use up the key. With
+                another list of operations, a used key raises :class:`TransactionRefused`.
+            idempotency_ttl: How long the group retains the key, by default ten minutes.
 
         Returns:
             The function's result. For a list, the JSON text that each actor has sent with its vote, such as the result
@@ -258,10 +275,20 @@ class TransactionCoordinator(Openable):
 
             moved = await coordinator.transact(move_all)
         """
-        attempts = Attempts(self._engine, within, vote_timeout)
+        if idempotency_ttl is not None and idempotency_key is None:
+            raise ConfigurationError(NEEDS_KEY)
+        attempts = self._attempts(within, vote_timeout, idempotency_key, idempotency_ttl)
         if callable(operations):
             return await attempts.run(operations)
         return await attempts.commit(operations_of(operations, self.config.max_operations))
+
+    def _attempts(self, within: Timeout, vote_timeout: Timeout, key: str | None, ttl: Timeout) -> Attempts:
+        if key is not None:
+            raise ConfigurationError(
+                f"an idempotency_key needs a Raft group to store it, and {self.node_id} is a member of none. Use an "
+                "EmbeddedNode with data=, and give it a participant without a host, or a state_machine"
+            )
+        return Attempts(self._engine, within, vote_timeout)
 
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set.
@@ -278,8 +305,8 @@ class TransactionCoordinator(Openable):
     ) -> dict[AddressableReference, Any]:
         """Return a consistent snapshot of several actors' states.
 
-        It runs a read-only transaction, which costs as much as one that writes, and retries it after a conflict. Raises
-        like :meth:`commit_transaction`.
+        Replicated actors alone are read without a write. Otherwise it runs a read-only transaction, which costs as much
+        as one that writes, and retries it after a conflict. Raises like :meth:`commit_transaction`.
         """
         wanted: dict[AddressableReference, None] = {}
         for actor in actors:
@@ -287,7 +314,7 @@ class TransactionCoordinator(Openable):
             if len(wanted) > self.config.max_operations:
                 raise TransactionRefused(f"a snapshot has at most max_operations ({self.config.max_operations}) actors")
         reads = [reading(str(uuid4()), actor) for actor in wanted]
-        states = await Attempts(self._engine, within, None).commit(reads)
+        states = await self._attempts(within, None, None, None).commit(reads)
         for actor in wanted:
             if actor not in states:
                 raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")

@@ -24,7 +24,7 @@ from orbit_net._transports.common.feature_settings import TransactionConfig
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
-from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
+from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
 from orbit_net._transports.transactions.core.effects import Outgoing
@@ -65,9 +65,9 @@ from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+    from contextvars import Context
     from random import Random
 
-    from orbit_net._transports.transactions.coordinating.open_transaction import Attempt
     from orbit_net._transports.transactions.core.coordinator import CoordinatorEffects
     from orbit_net._transports.transactions.core.effects import News
     from orbit_net._transports.transactions.core.records import DecisionRecord, StoredDecisions
@@ -220,7 +220,7 @@ class CoordinatorEngine(Openable):
     @checkpoint_failures
     async def forget(self, transaction_id: TransactionId | str) -> None:
         """Durably turn a refused commit into a finished one."""
-        self._check()
+        self.check_serving()
         transaction_id = find_id(transaction_id, self._core.refused)
         self.driver.do(self._core.forget(transaction_id))
         try:
@@ -228,7 +228,8 @@ class CoordinatorEngine(Openable):
         except StorageError as error:
             raise TransactionInDoubt(str(error)) from error
 
-    def _check(self) -> None:
+    def check_serving(self) -> None:
+        """Raise unless the coordinator is open on this event loop, and has not failed."""
         self._check_loop("a coordinator")
         if self.driver.serving:
             return
@@ -254,12 +255,19 @@ class CoordinatorEngine(Openable):
 
     async def begin_transaction(self, *, timeout: Timeout = None, previous_attempts: int = 0) -> TransactionId:
         """Start a transaction and return its ID."""
+        return await self._begin(timeout, previous_attempts, Attempt())
+
+    def _is_for_group(self, attempt: Attempt) -> bool:
+        """Return whether a Raft group is to decide a transaction. Only a subclass has one."""
+        return False
+
+    async def _begin(self, timeout: Timeout, previous_attempts: int, attempt: Attempt) -> TransactionId:
         votes = None if timeout is None else duration("timeout", timeout)
         await self.before_begin()
-        self._check()
+        self.check_serving()
         if not self._has_log:
             raise without_log(f"{self.node_id} cannot coordinate transactions", "log=MemoryLog()")
-        identity = self.new_id(previous_attempts)
+        identity = self.new_id(previous_attempts, is_for_group=self._is_for_group(attempt))
         self._core.begin(identity, current_backend().clock(), votes)
         self.driver.nudge()
         if observed.transactions is not None:
@@ -268,7 +276,7 @@ class CoordinatorEngine(Openable):
             identity = emit_begin(self._core.transactions[identity], self.node_id)
         return identity
 
-    def new_id(self, previous_attempts: int = 0) -> TransactionId:
+    def new_id(self, previous_attempts: int = 0, *, is_for_group: bool = False) -> TransactionId:
         """Return an ID that no transaction of the log has."""
         number = self._core.next_number()
         log_id = self._core.log_id
@@ -276,23 +284,23 @@ class CoordinatorEngine(Openable):
         if not log_id:
             # Participants order the transactions of a log without an ID by this time, so it must not go back.
             now_ms = self._latest_ms = max(self._latest_ms, now_ms)
-        uuid = marked_uuid(self._run_id or log_id, self.random)
+        uuid = marked_uuid(self._run_id or log_id, self.random, is_for_group=is_for_group)
         return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
         """Add an operation to a transaction."""
         await anyio.lowlevel.checkpoint()
-        self._check()
+        self.check_serving()
         self._core.add_operation(transaction_id, operation)
 
     @checkpoint_failures
     async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
         """Commit a transaction, and wait for its outcome."""
-        return (await self._commit(transaction_id)).result()
+        return (await self._commit(transaction_id, Attempt())).result()
 
-    async def _commit(self, transaction_id: TransactionId) -> OutcomeWaiter:
+    async def _commit(self, transaction_id: TransactionId, attempt: Attempt) -> OutcomeWaiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
-        self._check()
+        self.check_serving()
         effects = self._core.commit(transaction_id, current_backend().clock())
         waiter = self._waiters[transaction_id] = OutcomeWaiter(transaction_id)
         if observed.transactions is not None:
@@ -322,7 +330,7 @@ class CoordinatorEngine(Openable):
     async def abort_transaction(self, transaction_id: TransactionId, reason: str = "aborted by caller") -> None:
         """Abort a transaction."""
         await anyio.lowlevel.checkpoint()
-        self._check()
+        self.check_serving()
         self.driver.do(self._core.abort(transaction_id, reason, anyio.current_time()))
 
     @asynccontextmanager
@@ -330,7 +338,7 @@ class CoordinatorEngine(Openable):
         self, timeout: Timeout, previous_attempts: int, attempt: Attempt
     ) -> AsyncIterator[OpenTransaction]:
         """Run a block as a transaction, which commits on normal exit and aborts on an exception."""
-        identity = await self.begin_transaction(timeout=timeout, previous_attempts=previous_attempts)
+        identity = await self._begin(timeout, previous_attempts, attempt)
         transaction = self._core.transactions[identity]
         opened = OpenTransaction(self, identity, attempt)
         try:
@@ -344,7 +352,7 @@ class CoordinatorEngine(Openable):
                 return
             if attempt.skippable_until is not None:
                 await self._abort_in_outage(transaction, attempt, attempt.skippable_until)
-            waiter = await self._commit(identity)
+            waiter = await self._commit(identity, attempt)
         except BaseException:
             self._abort_if_undecided(identity, "the transaction block raised an exception")
             raise
@@ -354,11 +362,14 @@ class CoordinatorEngine(Openable):
         """Raise :class:`TransactionAborted` before any Prepare, if a participant's node or database is still down."""
         if transaction.id not in self._core.transactions or not self.serving:
             return  # the commit reports it
-        obstacle = await self._dispatcher.route.find_outage(transaction.id, list(transaction.participants.values()))
+        obstacle = await self._dispatcher.route.find_outage(transaction.id, self._hosted_actors(transaction))
         if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
             self._abort_if_undecided(transaction.id, obstacle.reason)
             attempt.skipped_for = obstacle
             raise TransactionAborted(obstacle.reason, retryable=True)
+
+    def _hosted_actors(self, transaction: Transaction) -> list[AddressableReference]:
+        return list(transaction.participants.values())
 
     @contextmanager
     def while_active(self, identity: TransactionId) -> Iterator[None]:
@@ -376,15 +387,19 @@ class CoordinatorEngine(Openable):
     @checkpoint_failures
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set."""
-        self._check()
+        self.check_serving()
         instance("actor", actor, AddressableReference, optional=False)
         check_actor("the actor", actor)
         self._core.check_read(transaction_id, actor)
+        text = await self._read_text(transaction_id, actor)
+        await self.add_operation(transaction_id, reading(str(uuid4()), actor, text))
+        return read_json(text)
+
+    async def _read_text(self, transaction_id: TransactionId, actor: AddressableReference) -> str:
         answer = await self._sender.send_message(actor, Read(transaction_id), timeout=self.config.resend_max)
         if not isinstance(answer, ActorState):
             raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
-        await self.add_operation(transaction_id, reading(str(uuid4()), actor, answer.state))
-        return read_json(answer.state)
+        return answer.state
 
     def _abort_if_undecided(self, transaction_id: TransactionId, reason: str) -> None:
         try:
@@ -398,14 +413,14 @@ class CoordinatorEngine(Openable):
     async def receive(self, message: Vote | Acknowledge, sender: NodeId) -> None:
         """Process a vote or acknowledgement from a participant on the node ``sender``."""
         await anyio.lowlevel.checkpoint()
-        self._check()
+        self.check_serving()
         if not self._is_manual(message.transaction_id):  # the core would answer a yes vote with Abort
             self.driver.do(self._answered(message, sender, anyio.current_time()))
 
     @checkpoint_failures
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
         """Return the durable state of a transaction."""
-        self._check()
+        self.check_serving()
         state = self._core.outcome(transaction_id)
         if state is FORGOTTEN and self._is_manual(transaction_id):
             state = NOT_COORDINATED
@@ -454,15 +469,19 @@ class CoordinatorEngine(Openable):
         from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
 
         known = self._core.get(identity)
-        emit_phase("coordinator", phase, identity, self.node_id, known.participants if known else (), outcome)
+        actors = (*known.participants, *known.replicated) if known else ()
+        emit_phase("coordinator", phase, identity, self.node_id, actors, outcome)
 
-    def _send(self, outgoing: Outgoing) -> None:
-        """Send a message with the context variables of its caller, or with the node's if that has left.
+    def _context_of(self, identity: TransactionId) -> Context:
+        """Return the context variables of a transaction's caller, or the node's if that has left.
 
         The current ones may be another request's, whose transaction has just made way for this one.
         """
-        waiter = self._waiters.get(outgoing.message.transaction_id)
-        context = self.driver.tasks.context if waiter is None else waiter.context
+        waiter = self._waiters.get(identity)
+        return self.driver.tasks.context if waiter is None else waiter.context
+
+    def _send(self, outgoing: Outgoing) -> None:
+        context = self._context_of(outgoing.message.transaction_id)
         context.copy().run(self._dispatcher.send, outgoing, partial(self._on_delivered, outgoing))
 
     def _on_delivered(self, outgoing: Outgoing, result: BroadcastResult) -> None:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeAlias
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from uuid import uuid4
+
+import anyio
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
@@ -15,6 +18,7 @@ from orbit_net.errors import OrbitError, TransactionRefused
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Mapping
 
+    from orbit_net._transports.common.idempotency import IdempotencyKey
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
     from orbit_net._transports.transactions.sending.outages import Obstacle
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -23,6 +27,9 @@ if TYPE_CHECKING:
 OperationLike: TypeAlias = (
     "tuple[AddressableReference, str, Any] | tuple[AddressableReference, str] | TransactionOperation"
 )
+
+_MIN_WAIT: Final = 1.0
+"""Seconds for which even the last attempt waits for a Raft group: enough for a healthy one."""
 
 
 def operations_of(given: Iterable[OperationLike], limit: int) -> list[TransactionOperation]:
@@ -54,18 +61,36 @@ class Attempt:
     """What the retry loop and one of its transactions tell each other.
 
     Args:
-        may_be_empty: Whether the transaction may end without operations.
+        is_function: Whether a program's function adds the operations.
         skippable_until: Until when an outage may abort it before any Prepare.
         skipped_for: The outage that has done so.
         failed_reads: The errors of its reads. No other error of a program's function is retried.
         unadded: The calls of ``add_operation`` that have not run to their end.
+        is_committing: Whether an abort is the transaction's own, and not an exception of the program's function.
+        deadline: When the last attempt of the call may start.
+        is_for_group: Whether a Raft group decides it, or None if that depends on operations that are yet to come.
+        key: Its idempotency key, and ``result`` the value for that key's receipt.
     """
 
-    may_be_empty: bool = False
+    is_function: bool = False
     skippable_until: float | None = None
     skipped_for: Obstacle | None = None
     failed_reads: tuple[OrbitError, ...] = ()
     unadded: int = 0
+    is_committing: bool = False
+    deadline: float = inf
+    is_for_group: bool | None = None
+    key: IdempotencyKey | None = None
+    result: Any = None
+
+    @property
+    def may_be_empty(self) -> bool:
+        """Whether it ends without a commit if it has no operations. A key needs its receipt even then."""
+        return self.is_function and self.key is None
+
+    def wait_limit(self, timeout: float) -> float:
+        """Return the seconds for which it may wait for a Raft group, before it has sent anything."""
+        return min(timeout, max(_MIN_WAIT, self.deadline - anyio.current_time()))
 
 
 @set_module("orbit_net.transactions")

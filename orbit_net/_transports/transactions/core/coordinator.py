@@ -34,7 +34,7 @@ from orbit_net._transports.transactions.core.records import (
 from orbit_net._transports.transactions.core.refusals import refusal_in
 from orbit_net._transports.transactions.core.runs import is_of_lost_run
 from orbit_net._transports.transactions.core.transaction import Event, Phase, Transaction
-from orbit_net._transports.transactions.transaction_id import as_text
+from orbit_net._transports.transactions.transaction_id import as_text, is_decided_by_group
 from orbit_net.errors import TransactionInDoubt, TransactionRefused
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ class CoordinatorCore:
         self._own(transaction_id)
         if self.get(transaction_id) is not None:
             raise TransactionRefused(f"the transaction {transaction_id} already exists")
-        self._make_room()
+        self.make_room()
         config = self.config
         chosen = config.timeout if timeout is None else timeout
         self._add(Transaction(transaction_id, timeout=chosen, deadline=now + config.idle_timeout, now=now))
@@ -425,19 +425,23 @@ class CoordinatorCore:
             self._remember(transaction)
         messages = []
         for record in stored.decisions:
-            # No operations are needed: only the decision remains to be delivered.
-            transaction = Transaction(record.transaction_id, timeout=0.0, deadline=now, now=now)
             if isinstance(record, Failed):
+                transaction = Transaction(record.transaction_id, timeout=0.0, deadline=now, now=now)
                 transaction.phase = Phase.COMMITTED
                 transaction.failure = record.reason
                 self._refused[transaction.id] = transaction
                 self._remember(transaction)
-                continue
-            transaction.phase = Phase.COMMITTING
-            transaction.participants = {as_text(reference): reference for reference in record.participants}
-            self._add(transaction)
-            messages.append(self._tell(transaction, transaction.participants, now))
+            else:
+                messages.append(self._resume(record, now))
         return Effects(now=tuple(messages))
+
+    def _resume(self, record: Decided, now: float) -> Outgoing:
+        """Resend a stored commit. It needs no operations: only the decision remains to be delivered."""
+        transaction = Transaction(record.transaction_id, timeout=0.0, deadline=now, now=now)
+        transaction.phase = Phase.COMMITTING
+        transaction.participants = {as_text(reference): reference for reference in record.participants}
+        self._add(transaction)
+        return self._tell(transaction, transaction.participants, now)
 
     # --- decisions -------------------------------------------------------------------------------
 
@@ -510,14 +514,17 @@ class CoordinatorCore:
         self.transactions[transaction.id] = transaction
         self._set_timer(transaction)
 
-    def _make_room(self) -> None:
-        """Ensure capacity for one more transaction. An aborting one can be evicted: its participants will query."""
+    def make_room(self, others: int = 0) -> None:
+        """Ensure capacity for one more transaction, beside ``others`` that the core does not have.
+
+        An aborting one can be evicted: its participants will query. Raises :class:`TransactionRefused`.
+        """
         if len(self._refused) >= _MAX_REFUSED:
             raise TransactionRefused(
                 f"participants have refused {len(self._refused)} commits of {self.node}: reconcile those in "
                 "coordinator.refused_commits, and call coordinator.forget() for each"
             )
-        if len(self.transactions) < self.config.max_transactions:
+        if len(self.transactions) + others < self.config.max_transactions:
             return
         for transaction in self.transactions.values():
             if transaction.phase is Phase.ABORTING:
@@ -537,8 +544,10 @@ class CoordinatorCore:
     def _is_lost(self, transaction_id: TransactionId) -> bool:
         """Return whether the transaction belongs to another log, or to a run that this copy of the log lacks.
 
-        That log may have had a commit decision, so presumed abort does not apply.
+        That log may have had a commit decision, so presumed abort does not apply. The same holds for a Raft group's.
         """
+        if is_decided_by_group(transaction_id):
+            return self.get(transaction_id) is None
         if transaction_id.log_id != self.log_id:
             return transaction_id.log_id != 0
         return self.get(transaction_id) is None and is_of_lost_run(transaction_id, self.runs)

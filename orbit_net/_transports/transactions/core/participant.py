@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.strict_json import read_json
+from orbit_net._transports.transactions.core.behaviours import Behaviours
 from orbit_net._transports.transactions.core.effects import Effects, Outgoing
 from orbit_net._transports.transactions.core.history import History, ParticipantState
 from orbit_net._transports.transactions.core.lock_table import Claim, LockTable, Place
@@ -34,8 +35,7 @@ from orbit_net._transports.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
-from orbit_net._transports.transactions.core.operations import initial_text, text_after
-from orbit_net._transports.transactions.core.read import StaleRead, asks_for_state, check_unchanged, is_read
+from orbit_net._transports.transactions.core.read import asks_for_state, is_read
 from orbit_net._transports.transactions.core.records import (
     Applied,
     Kept,
@@ -48,7 +48,7 @@ from orbit_net._transports.transactions.core.records import (
 )
 from orbit_net._transports.transactions.core.refusals import OwnRefusal, no_vote
 from orbit_net._transports.transactions.transaction_id import SHARED_QUERY_INTERVAL, as_text, is_manual, is_shared
-from orbit_net.errors import InvocationFailed, TransactionRefused
+from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -156,8 +156,7 @@ class ParticipantCore:
         self.node = node
         self.config = config
         self.behaviours = behaviours
-        self._failed = failed or _only_exceptions
-        self._max_state = message_size * _STATE_SHARE
+        self._logic = Behaviours(behaviours, failed or _only_exceptions, max_state=message_size * _STATE_SHARE)
         self._states: dict[AddressableReference, str] = {}
         self._votes: dict[Name, str | None] = {}
         self._digests: BoundedDict[Name, Counter[int]] = BoundedDict(_DIGESTS)
@@ -209,10 +208,7 @@ class ParticipantCore:
     def text(self, actor: AddressableReference) -> str:
         """Return an actor's committed state as JSON text."""
         actor = as_text(actor)
-        text = self._states.get(actor)
-        if text is not None:
-            return text
-        return initial_text(self._behaviour(actor), actor)
+        return self._logic.text(actor, self._states.get(actor))
 
     def standing(self, actor: AddressableReference, transaction_id: TransactionId) -> ParticipantState:
         """Return whether a transaction is unknown, prepared, committed, aborted or too old to tell at one actor."""
@@ -257,8 +253,9 @@ class ParticipantCore:
         return Stored(dict(self._states), (), *self._history.export())
 
     def merge(self, stored: Stored) -> Effects[KeptRecord]:
-        """Add committed states and history that another node has exported."""
-        self._states.update(stored.states)
+        """Add committed states and history that another node has exported. A state that is REMOVED is deleted."""
+        for actor, text in stored.states.items():
+            store_state(self._states, actor, text)
         pruned = self._history.merge(stored.applied, stored.horizons)
         kept = (Kept(*each) for each in stored.states.items())
         return Effects(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
@@ -383,7 +380,7 @@ class ParticipantCore:
         try:
             if self._admit is not None:
                 self._admit(actor, transaction_id)
-            state = self._try(actor, claim.operations)
+            _, state = self._logic.attempt(actor, self._states.get(actor), claim.operations)
         except TransactionRefused as error:
             return self._refuse(name, str(error), retryable=error.retryable, is_own=isinstance(error, OwnRefusal))
         # Lock before the record is durable, since another Prepare may arrive meanwhile. The vote is sent only after it.
@@ -393,40 +390,6 @@ class ParticipantCore:
     def _yes(self, name: Name, operations: Sequence[TransactionOperation]) -> Outgoing:
         """Return a yes vote, with the actor's state if that was requested. The lock keeps the state unchanged."""
         return _vote(name, TransactionVote.yes(self.text(name[0]) if asks_for_state(operations) else None))
-
-    def _try(self, actor: AddressableReference, operations: Sequence[TransactionOperation]) -> str | None:
-        """Return the state after the operations, or None if they only read. Raises :class:`TransactionRefused`."""
-        if not operations:
-            raise TransactionRefused(f"the transaction has no operation for {actor}")
-        behaviour = self._behaviour(actor)
-        try:
-            text = self.text(actor)
-            check_unchanged(actor, text, operations)
-            changes = [operation for operation in operations if not is_read(operation)]
-            if not changes:
-                return None
-            after = text_after(behaviour, actor, text, changes)
-        except StaleRead:
-            raise
-        except TransactionRefused as error:
-            raise OwnRefusal.of(error) from error
-        except BaseException as error:
-            self._failed(actor, error)
-            # Other exception messages may contain private data, so they stay in the local log.
-            reason = f": {error}" if isinstance(error, InvocationFailed) else "; the cause is in the log of its node"
-            raise TransactionRefused(f"{actor} failed{reason}") from error
-        if len(after) > self._max_state and len(after) > len(text):
-            raise TransactionRefused(
-                f"the state of {actor} would grow to {len(after):,} bytes, which no message could carry to a reader. "
-                "Split it among several actors, or raise max_message_size on all nodes"
-            )
-        return after
-
-    def _behaviour(self, actor: AddressableReference) -> Behaviour:
-        behaviour = self.behaviours.get(actor.addressable_type)
-        if behaviour is None:
-            raise TransactionRefused(f"the actor type {actor.addressable_type!r} is not registered as a participant")
-        return behaviour
 
     def _apply(self, name: Name, now: float) -> ParticipantEffects:
         actor, transaction_id = name

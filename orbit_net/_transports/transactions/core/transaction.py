@@ -13,7 +13,7 @@ from orbit_net._transports.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from orbit_net._transports.transactions.core.messages import TransactionOperation
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -33,7 +33,7 @@ class Phase(Enum):
     COMMITTED = "committed"
     ABORTED = "aborted"
     RECORDING = "recording"
-    """Only with a shared log: all votes are yes, and the log has yet to accept the commit."""
+    """Only with a shared log or a Raft group: all votes are yes, and the log has yet to accept the commit."""
 
 
 class Event(Enum):
@@ -88,7 +88,8 @@ class Transaction:
     ``waiting`` has the participants whose vote or acknowledgement is outstanding. It is a subset of ``participants``,
     and empty only in ACTIVE, QUEUED, RECORDING, COMMITTED and ABORTED. ``homes`` has the nodes from which votes arrived
     as separate messages. ``own_reason`` is that of the participant whose deliberate refusal has aborted it.
-    ``absent`` has the actors for which the Prepare has found no participant.
+    ``absent`` has the actors for which the Prepare has found no participant. From the commit on, the actors of a Raft
+    group are in ``replicated``, and not among the ``participants``.
     """
 
     __slots__ = (
@@ -105,6 +106,7 @@ class Transaction:
         "phase",
         "reason",
         "refusals",
+        "replicated",
         "resend",
         "retryable",
         "states",
@@ -125,6 +127,7 @@ class Transaction:
         self.changed = now
         self.operations: dict[str, TransactionOperation] = {}
         self.participants: dict[AddressableReference, AddressableReference] = {}
+        self.replicated: Mapping[AddressableReference, AddressableReference] = {}
         self.waiting: dict[AddressableReference, AddressableReference] = {}
         self.vetoes: set[AddressableReference] = set()
         self.uncertain: tuple[AddressableReference, ...] = ()
@@ -148,15 +151,7 @@ class Transaction:
 
     def add(self, operation: TransactionOperation) -> None:
         """Add an operation. Raises :class:`TransactionRefused` for a duplicate ID or two keys with the same text."""
-        if operation.operation_id in self.operations:
-            raise TransactionRefused(f"duplicate operation ID {quoted(operation.operation_id, 200)}")
-        name = as_text(operation.target_actor)
-        known = self.participants.setdefault(name, operation.target_actor)
-        if known != operation.target_actor:
-            both = f"{known.key!r} and {operation.target_actor.key!r} of {name.addressable_type}"
-            text = f"{both} are the same in a transaction"
-            raise TransactionRefused(f"{text}, which compares actor keys as text: both are {str(name.key)!r}")
-        self.operations[operation.operation_id] = operation
+        _add(operation, self.operations, self.participants)
 
     def changes(self, actor: AddressableReference) -> bool:
         """Return whether an operation other than a read is for an actor, in any form of its key."""
@@ -204,3 +199,27 @@ class Transaction:
 
     def __repr__(self) -> str:
         return f"<Transaction {self.id} {self.phase.value}, {len(self.waiting)} of {len(self.participants)} missing>"
+
+
+def check_operations(operations: Iterable[TransactionOperation]) -> None:
+    """Raise :class:`TransactionRefused` unless one transaction could add all ``operations``."""
+    added: dict[str, TransactionOperation] = {}
+    actors: dict[AddressableReference, AddressableReference] = {}
+    for operation in operations:
+        _add(operation, added, actors)
+
+
+def _add(
+    operation: TransactionOperation,
+    operations: dict[str, TransactionOperation],
+    actors: dict[AddressableReference, AddressableReference],
+) -> None:
+    if operation.operation_id in operations:
+        raise TransactionRefused(f"duplicate operation ID {quoted(operation.operation_id, 200)}")
+    actor = operation.target_actor
+    name = as_text(actor)
+    known = actors.setdefault(name, actor)
+    if known is not actor and known != actor:
+        text = f"{known.key!r} and {actor.key!r} of {name.addressable_type} are the same in a transaction"
+        raise TransactionRefused(f"{text}, which compares actor keys as text: both are {str(name.key)!r}")
+    operations[operation.operation_id] = operation

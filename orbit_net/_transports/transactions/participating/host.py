@@ -36,7 +36,7 @@ from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
 from orbit_net._transports.transactions.participating.log_query import OTHER_LOG, records_other_log
-from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator, messenger_of
+from orbit_net._transports.transactions.sending.grpc_transport import ask_for_outcome, messenger_of
 from orbit_net._transports.transactions.sending.manual import UNDECIDED
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
 from orbit_net._transports.transactions.storage.journal import check_log
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.behaviour import Behaviour
     from orbit_net._transports.transactions.core.effects import Effects, Outgoing
     from orbit_net._transports.transactions.core.messages import TransactionMessage, TransactionOperation
-    from orbit_net._transports.transactions.core.records import Voted, VoteRecord
+    from orbit_net._transports.transactions.core.records import Stored, Voted, VoteRecord
     from orbit_net._transports.transactions.storage.log import VoteLog
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net._transports.transactions.transport import TransactionMessageSender
@@ -213,7 +213,7 @@ class ParticipantHost(Openable):
         self._behaviours: dict[str, Behaviour] = {}
         messenger = messenger_of(sender)
         message_size = inf if messenger is None else messenger.pool.config.max_message_size
-        self.core = ParticipantCore(node_id, self.config, self._behaviours, _behaviour_failed, message_size)
+        self.core = ParticipantCore(node_id, self.config, self._behaviours, log_failure, message_size)
         self._sender = sender
         self._has_log = log is not None
         self.log = MemoryVoteLog() if log is None else log
@@ -293,6 +293,12 @@ class ParticipantHost(Openable):
         committed = TransactionState(StateKind.COMMITTED)
         actors = self.core.actors_of(transaction_id)
         return sorted(actors, key=lambda actor: self.core.status(actor, transaction_id) != committed)
+
+    async def merge(self, stored: Stored) -> None:
+        """Add or remove states and history durably. Raises :class:`StorageError`."""
+        effects: Any = self.core.merge(stored)  # the built-in logs accept checkpoint records anywhere
+        self.driver.do(effects)
+        await self.driver.sync()
 
     def voting_actors(self) -> list[AddressableReference]:
         """Return the actors that have a prepared state."""
@@ -527,7 +533,7 @@ class ParticipantHost(Openable):
         self, sender: TransactionMessageSender, node: NodeId, message: TransactionMessage
     ) -> TransactionMessage | None:
         try:
-            reply = await ask_coordinator(sender, node, message)
+            reply = await ask_for_outcome(sender, node, message)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything; the message is repeated later
             self._not_reached(node, message, error)
             return None
@@ -584,6 +590,7 @@ def _check_done(message: TransactionMessage) -> None:
         raise TransactionRefused(message.error or "no reason given")
 
 
-def _behaviour_failed(actor: AddressableReference, error: BaseException) -> None:
+def log_failure(actor: AddressableReference, error: BaseException) -> None:
+    """Log the exception of a behaviour, or re-raise a fatal one."""
     reraise_fatal(error)
     _log.error("the transaction behaviour of %s raised an exception", actor, exc_info=error)

@@ -62,9 +62,7 @@ class Custody:
 
     async def add(self, stored: Stored) -> None:
         """Add states and history durably. Raises :class:`StorageError`."""
-        effects: Any = self._core.merge(stored)  # the built-in logs accept checkpoint records anywhere
-        self._host.driver.do(effects)
-        await self._host.driver.sync()
+        await self._host.merge(stored)
 
 
 class Inventory:

@@ -43,7 +43,7 @@ from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.placement.hosts_resolver import arguments_for_hosts
 from orbit_net._transports.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
 from orbit_net._transports.transactions.storage.disk import DiskLog
-from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
+from orbit_net._transports.transactions.storage.hosts import GROUP, Host, read_hosts, write_hosts
 from orbit_net._transports.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
 from orbit_net._transports.transactions.storage.starts import add_start, read_starts
 from orbit_net.errors import ConfigurationError, StorageError
@@ -133,7 +133,7 @@ async def _move(
     return sum(len(actors) for folder in opened.values() for actors in folder.leaving.values())
 
 
-class _Folder:
+class Folder:
     """The locked logs of one node, which ``logs`` closes, and its part of the plan. The constructor blocks."""
 
     def __init__(self, node: NodeId, path: Path, logs: ExitStack) -> None:
@@ -171,13 +171,13 @@ class _Folder:
         self.leaving: defaultdict[NodeId, set[AddressableReference]] = defaultdict(set)
 
 
-def _open_all(folders: Mapping[NodeId, Path | str], new: Collection[NodeId], logs: ExitStack) -> dict[NodeId, _Folder]:
+def _open_all(folders: Mapping[NodeId, Path | str], new: Collection[NodeId], logs: ExitStack) -> dict[NodeId, Folder]:
     paths = {node: Path(folder).resolve() for node, folder in folders.items()}
     if len(set(paths.values())) < len(paths):
         raise ConfigurationError("cannot move states: two nodes have the same folder. A renamed node needs a new one")
     for node, path in paths.items():
-        _check_path(node, path, is_new=node in new)
-    opened = {node: _Folder(node, path, logs) for node, path in paths.items()}
+        check_path(node, path, is_new=node in new)
+    opened = {node: Folder(node, path, logs) for node, path in paths.items()}
     log_ids = _log_ids(opened)
     for folder in opened.values():
         for name, log_id in folder.mark.items():
@@ -186,7 +186,8 @@ def _open_all(folders: Mapping[NodeId, Path | str], new: Collection[NodeId], log
     return opened
 
 
-def _check_path(node: NodeId, path: Path, *, is_new: bool) -> None:
+def check_path(node: NodeId, path: Path, *, is_new: bool) -> None:
+    """Raise :class:`StorageError` unless ``path`` has the logs of a node whose states can be moved. Blocks."""
     check_folder(path, TRANSACTIONS)
     if path.name == "transactions" and (path.parent / "homes" / "manifest").exists():
         raise StorageError(f"cannot move states: {path} belongs to an OrbitNode. Use 'orbit-net members' instead")
@@ -197,7 +198,7 @@ def _check_path(node: NodeId, path: Path, *, is_new: bool) -> None:
         )
 
 
-def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> None:
+def _check_none_left_out(folders: Mapping[NodeId, Folder], listed: Listing) -> None:
     """Raise :class:`ConfigurationError` if the folders record another node that may have states."""
     # The hosts of other types may be a program's own participants, which have no folder.
     stored_types: set[str] = set()
@@ -211,6 +212,8 @@ def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> 
         for name, host in folder.hosts.items():
             if name in names:
                 continue
+            if name == GROUP and (replicated := sorted(host.types & listed_types)):
+                raise ConfigurationError(f"cannot move states: {replicated[0]!r} is replicated, and can have no host")
             is_other_service = host.types and not host.types & listed_types
             if host.types & stored_types or (host.log_id and not is_other_service):
                 raise ConfigurationError(
@@ -226,7 +229,7 @@ def _check_none_left_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> 
         )
 
 
-def _check_none_replaced(folders: Mapping[NodeId, _Folder], new: Collection[NodeId]) -> None:
+def _check_none_replaced(folders: Mapping[NodeId, Folder], new: Collection[NodeId]) -> None:
     """Raise :class:`ConfigurationError` if a node's states are in another folder, or a newer copy. Blocks."""
     for node, folder in folders.items():
         for host in {other.hosts.get(str(node), Host()) for other in folders.values()}:
@@ -248,15 +251,15 @@ def _check_none_replaced(folders: Mapping[NodeId, _Folder], new: Collection[Node
             _log.warning("moving states without those that the last move has left for %s in %s", node, host.folder)
 
 
-def _log_ids(folders: Mapping[NodeId, _Folder]) -> dict[str, int]:
+def _log_ids(folders: Mapping[NodeId, Folder]) -> dict[str, int]:
     return {str(node): folder.votes.log_id for node, folder in folders.items()}
 
 
 async def _plan(
-    folders: Mapping[NodeId, _Folder], resolver: NodeResolver, key_of: KeyOf | None, choose: Choose | None
+    folders: Mapping[NodeId, Folder], resolver: NodeResolver, key_of: KeyOf | None, choose: Choose | None
 ) -> None:
     """Fill in ``rejected`` and ``leaving`` of each folder."""
-    copies: defaultdict[AddressableReference, list[_Folder]] = defaultdict(list)
+    copies: defaultdict[AddressableReference, list[Folder]] = defaultdict(list)
     for folder in folders.values():
         for actor in folder.states:
             copies[actor].append(folder)
@@ -294,7 +297,7 @@ async def _destination(actor: AddressableReference, resolver: NodeResolver, key_
     return owners[key]
 
 
-def _copies_to_keep(actor: AddressableReference, holders: list[_Folder], choose: Choose | None) -> list[_Folder]:
+def _copies_to_keep(actor: AddressableReference, holders: list[Folder], choose: Choose | None) -> list[Folder]:
     if len(holders) == 1 or all(each.mark and each.states[actor] == holders[0].states[actor] for each in holders):
         return holders
     states = {holder.node: read_json(holder.states[actor]) for holder in holders}
@@ -308,7 +311,7 @@ def _copies_to_keep(actor: AddressableReference, holders: list[_Folder], choose:
     return kept
 
 
-def _check_not_pinned(actor: AddressableReference, holder: _Folder) -> None:
+def _check_not_pinned(actor: AddressableReference, holder: Folder) -> None:
     if actor.addressable_type in holder.pinned:
         raise ConfigurationError(
             f"cannot move {actor}: the program has sent actors of this type to {holder.node} against its resolver, as "
@@ -316,11 +319,13 @@ def _check_not_pinned(actor: AddressableReference, holder: _Folder) -> None:
         )
 
 
-def _hosts_after(folders: Mapping[NodeId, _Folder], listed: Listing) -> dict[str, Host]:
+def _hosts_after(folders: Mapping[NodeId, Folder], listed: Listing) -> dict[str, Host]:
     """Return the nodes that are listed, or have states once the plan is carried out."""
     hosts = {str(node): Host(types) for node, types in listed.items()}
     holders: set[NodeId] = set()
     for folder in folders.values():
+        if GROUP in folder.hosts:
+            hosts[GROUP] = folder.hosts[GROUP]
         holders.update(folder.leaving)
         if set(folder.states).difference(folder.rejected, *folder.leaving.values()):
             holders.add(folder.node)
@@ -330,7 +335,7 @@ def _hosts_after(folders: Mapping[NodeId, _Folder], listed: Listing) -> dict[str
     return hosts
 
 
-async def _carry_out(folders: Mapping[NodeId, _Folder], listed: Listing) -> None:
+async def _carry_out(folders: Mapping[NodeId, Folder], listed: Listing) -> None:
     for folder in folders.values():  # a copy from before the move is then an older one
         folder.starts = await run_to_completion(add_start, folder.votes_path, folder.votes.log_id)
     hosts = _hosts_after(folders, listed)

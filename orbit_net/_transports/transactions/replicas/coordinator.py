@@ -175,7 +175,7 @@ class CoordinatorReplica(CoordinatorEngine):
         Another replica's aborted transaction is PREPARING until that replica has decided all earlier ones, or has been
         fenced. Raises :class:`TransactionInDoubt` if the log is needed and unreachable.
         """
-        self._check()
+        self.check_serving()
         is_foreign = transaction_id.coordinator != self.node_id
         if is_foreign or not transaction_id.log_id or self._core.get(transaction_id) is not None:
             return await super().get_transaction_state(transaction_id)
@@ -188,7 +188,7 @@ class CoordinatorReplica(CoordinatorEngine):
     @checkpoint_failures
     async def forget(self, transaction_id: TransactionId | str) -> None:
         """Durably remove a transaction from the :attr:`refused_commits` of all replicas."""
-        self._check()
+        self.check_serving()
         await self._wait_for_sweep()
         await super().forget(transaction_id)
         await self._wait_for_sweep()

@@ -20,7 +20,7 @@ from orbit_net._transports.transactions.core.effects import Effects
 from orbit_net._transports.transactions.core.records import Failed, Finished
 from orbit_net._transports.transactions.core.transaction import Event, Phase, Transaction
 from orbit_net._transports.transactions.replicas.rounds import SILENCE, Slot
-from orbit_net._transports.transactions.transaction_id import as_text, name_of
+from orbit_net._transports.transactions.transaction_id import name_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -163,13 +163,8 @@ class ReplicaCore(DispatchedCore):
         for record in orphans:
             identity = record.transaction_id
             is_full = 2 * len(self.transactions) >= self.config.max_transactions
-            if is_full or self.get(identity) is not None:
-                continue
-            transaction = Transaction(identity, timeout=0.0, deadline=now, now=now)
-            transaction.phase = Phase.COMMITTING
-            transaction.participants = {as_text(reference): reference for reference in record.participants}
-            self._add(transaction)
-            messages.append(self._tell(transaction, transaction.participants, now))
+            if not is_full and self.get(identity) is None:
+                messages.append(self._resume(record, now))
         return Effects(now=tuple(messages))
 
     def set_refused(self, stored: Sequence[Failed], newer: Collection[TransactionId], now: float) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Self
 
 import anyio
@@ -14,10 +15,12 @@ from orbit_net._rpc.client.pool.connection_pool import ConnectionPool
 from orbit_net._transports.common.auth.cluster_security import tls_of
 from orbit_net._transports.common.directory.lookup import check_resolver
 from orbit_net._transports.common.silence import PeerKind, noticing_silence
+from orbit_net._transports.transactions.core.messages import QueryStatus, StateKind, StatusResponse
 from orbit_net._transports.transactions.sending.messenger import COORDINATOR_TIMEOUT, Messenger
+from orbit_net._transports.transactions.transaction_id import is_decided_by_group
 from orbit_net._transports.transactions.transport import coordinator_of
 from orbit_net.client import BreakerPolicy, TransportConfig
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -212,3 +215,19 @@ async def ask_coordinator(
     if messenger is not None:
         return await messenger.ask_coordinator(node, message)
     return await sender.send_message(coordinator_of(node), message, node=node, timeout=COORDINATOR_TIMEOUT)
+
+
+async def ask_for_outcome(
+    sender: TransactionMessageSender, node: NodeId, message: TransactionMessage
+) -> TransactionMessage | None:
+    """Do what :func:`ask_coordinator` does for a participant in doubt, whose query may go on to the Raft group."""
+    messenger = messenger_of(sender)
+    if messenger is None or not isinstance(message, QueryStatus) or not is_decided_by_group(message.transaction_id):
+        return await ask_coordinator(sender, node, message)
+    *first, last = dict.fromkeys((node, *messenger.voters))
+    for member in first:
+        with suppress(OrbitError):
+            reply = await messenger.ask_coordinator(member, message)
+            if isinstance(reply, StatusResponse) and reply.state.kind is not StateKind.UNKNOWN:
+                return reply
+    return await messenger.ask_coordinator(last, message)

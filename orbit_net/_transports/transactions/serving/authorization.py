@@ -33,7 +33,13 @@ from orbit_net._transports.transactions.core.messages import (
 from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator, manual_state, messenger_of
 from orbit_net._transports.transactions.sending.lookups import TimedLookup
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
-from orbit_net._transports.transactions.transaction_id import as_text, family_of, is_shared, references_of
+from orbit_net._transports.transactions.transaction_id import (
+    as_text,
+    family_of,
+    is_decided_by_group,
+    is_shared,
+    references_of,
+)
 from orbit_net.errors import ClusterError, ConfigurationError, DecodeError, LocalProtocolError, OrbitError
 from orbit_net.net import Peer
 from orbit_net.security import MemberGate
@@ -85,6 +91,9 @@ async def state_for_participant(
     messenger = messenger_of(sender)
     if messenger is not None and identity in messenger.by_hand:
         return TransactionState(StateKind.PREPARING)
+    in_group = None if messenger is None or not is_decided_by_group(identity) else messenger.state_in_group
+    if in_group is not None and (decided := await in_group(identity)) is not None:
+        return decided
     try:
         state = await coordinator.get_transaction_state(identity)
     except LogUnreachable as error:  # the participant keeps its vote, and queries again

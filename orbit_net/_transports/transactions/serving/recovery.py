@@ -58,13 +58,14 @@ from orbit_net._transports.transactions.core.messages import (
 from orbit_net._transports.transactions.core.refusals import OwnRefusal, as_refusal
 from orbit_net._transports.transactions.participating.participants import DurableParticipant
 from orbit_net._transports.transactions.sending.causes import NoParticipant
-from orbit_net._transports.transactions.sending.grpc_transport import ask_coordinator, messenger_of
+from orbit_net._transports.transactions.sending.grpc_transport import ask_for_outcome, messenger_of
 from orbit_net._transports.transactions.serving.authorization import state_for_participant
 from orbit_net._transports.transactions.serving.branches import MAX_BRANCHES, Branch, Branches, decision_of
 from orbit_net._transports.transactions.serving.gaps import Gaps
 from orbit_net._transports.transactions.transaction_id import (
     NAME_PREFIX,
     TransactionId,
+    is_decided_by_group,
     is_manual,
     name_of,
     reference_of,
@@ -517,11 +518,12 @@ class Recovery:
                         return StatusResponse(identity, await state_for_participant(local, sender, identity))
                     await local.receive(message, node)
                 elif sender is not None:
-                    return await ask_coordinator(sender, node, message)
+                    return await ask_for_outcome(sender, node, message)
         except BaseException as error:  # noqa: BLE001 - a user's sender may raise anything
             reraise_for_caller(error)
             now = anyio.current_time()
-            self._paused_until[node] = now + _PAUSE
+            if isinstance(message, QueryStatus) or not is_decided_by_group(identity):  # the group still responds
+                self._paused_until[node] = now + _PAUSE
             if isinstance(error, (OrbitError, OSError)):
                 _log.debug("failed to send %s to %s: %r", type(message).__name__, node, error)
             else:

@@ -50,6 +50,7 @@ _RECORDS: Final[Mapping[str, Callable[..., AnyRecord]]] = {
     "undone": lambda actor, identity: Undone(actor_from_json(*actor), _identity(identity)),
     "pruned": lambda coordinator, log_id, horizon: Pruned(NodeId.parse(coordinator), log_id, horizon),
     "kept": lambda actor, state: Kept(actor_from_json(*actor), state),
+    "removed-1": lambda actor: Kept(actor_from_json(*actor), REMOVED),
     "known": lambda actor, identity: Known(actor_from_json(*actor), _identity(identity)),
 }
 
@@ -58,6 +59,8 @@ def encode_record(record: AnyRecord) -> bytes:
     """Encode a record as one line of JSON."""
     if type(record) is Voted and record.state == REMOVED:  # 0.12.0 refuses this kind, but would store an empty state
         return write_json(["removing-1", *_fields(record)[:-1]]).encode()
+    if type(record) is Kept and record.state == REMOVED:
+        return write_json(["removed-1", *_fields(record)[:-1]]).encode()
     return write_json([type(record).__name__.lower(), *_fields(record)]).encode()
 
 

@@ -9,7 +9,7 @@ The functions block, and raise :class:`StorageError`.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._transports.transactions.storage.marks import HOSTS, read_mark, write_mark
 from orbit_net.errors import StorageError
@@ -17,6 +17,9 @@ from orbit_net.errors import StorageError
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
+
+GROUP: Final = "the Raft group"
+"""The name in the entry for the replicated types. It is no node's ID, which has a colon."""
 
 
 @dataclass(frozen=True, slots=True)

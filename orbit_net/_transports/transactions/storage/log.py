@@ -207,7 +207,7 @@ class MemoryVoteLog:
                     if name[1].place <= horizon:
                         del self._applied[name]
             case Kept(actor, state):
-                self._states[actor] = state
+                store_state(self._states, actor, state)
             case Known(actor, identity):
                 self._applied[actor, identity] = None
 

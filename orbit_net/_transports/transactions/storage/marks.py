@@ -3,6 +3,7 @@
 ``.moving.json`` exists during a move of states, and has the ID of the vote log of each node that takes part.
 ``.pinned.json`` lists the actor types for which the program has chosen this node itself, with ``node=``.
 ``.hosts.json`` lists the nodes that may store states; see :mod:`.hosts`.
+``.replicating.json`` lists the actor types whose states the node is to move into its Raft group.
 ``.starts.json`` lists the starts of the node; see :mod:`.starts`.
 """
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 MOVING: Final = ".moving.json"
 PINNED: Final = ".pinned.json"
 HOSTS: Final = ".hosts.json"
+REPLICATING: Final = ".replicating.json"
 STARTS: Final = ".starts.json"
 _FORMAT: Final = 1
 

@@ -56,6 +56,12 @@ class NodeDescription(_pb.Message, name="orbit.embedded.NodeDescription", pool=d
     actor_types: "list[str]" = _pb.declare(2, "string", repeated=True)
     """The actor types that it hosts."""
 
+    replicated_types: "list[str]" = _pb.declare(3, "string", repeated=True)
+    """The actor types that it replicates in its Raft group."""
+
+    stored: "list[Placement]" = _pb.declare(4, "message", repeated=True)
+    """For each type of the request, the nodes that have its states by this node's record."""
+
 
 @_pb.dataclass
 class Placement(_pb.Message, name="orbit.embedded.Placement", pool=default_message_pool):
@@ -84,6 +90,9 @@ class Route(_pb.Message, name="orbit.embedded.Route", pool=default_message_pool)
     callee: "str" = _pb.declare(2, "string")
     """The node that the caller expects at this address."""
 
+    actor_types: "list[str]" = _pb.declare(3, "string", repeated=True)
+    """For Describe: the actor types whose stored states the caller asks about."""
+
 
 _pb.register_files(
     default_message_pool,
@@ -97,10 +106,12 @@ _pb.register_files(
         b"\x18\x08 \x03(\x06R\x06starts\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09actorType"
         b"\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStored"
         b"\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objectio"
-        b"n\x18\x01 \x01(\x09R\x09objection\"7\x0a\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16"
-        b"\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\"L\x0a\x0fNodeDescription\x12\x18\x0a\x07members\x18\x01 \x03("
-        b"\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18\x02 \x03(\x09R\x0aactorTypes2\x96\x01\x0a\x0cClaimService"
-        b"\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08Descri"
-        b"be\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb\x06proto3",
+        b"n\x18\x01 \x01(\x09R\x09objection\"X\x0a\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16"
+        b"\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\x12\x1f\x0a\x0bactor_types\x18\x03 \x03(\x09R\x0aactorTypes\""
+        b"\xaa\x01\x0a\x0fNodeDescription\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_ty"
+        b"pes\x18\x02 \x03(\x09R\x0aactorTypes\x12)\x0a\x10replicated_types\x18\x03 \x03(\x09R\x0freplicatedTypes\x121"
+        b"\x0a\x06stored\x18\x04 \x03(\x0b2\x19.orbit.embedded.PlacementR\x06stored2\x96\x01\x0a\x0cClaimService\x12B"
+        b"\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08Describe"
+        b"\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb\x06proto3",
     },
 )

@@ -13,12 +13,14 @@ FILES: tuple[bytes, ...] = (
     b"ding\x12\x1f\x0a\x0bis_starting\x18\x07 \x01(\x08R\x0aisStarting\x12\x16\x0a\x06starts\x18\x08 \x03(\x06R\x06sta"
     b"rts\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 "
     b"\x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 "
-    b"\x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"7\x0a"
+    b"\x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"X\x0a"
     b"\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16\x0a\x06callee\x18\x02 \x01(\x09R\x06callee"
-    b"\"L\x0a\x0fNodeDescription\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18"
-    b"\x02 \x03(\x09R\x0aactorTypes2\x96\x01\x0a\x0cClaimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim"
-    b"\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08Describe\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.N"
-    b"odeDescriptionb\x06proto3",
+    b"\x12\x1f\x0a\x0bactor_types\x18\x03 \x03(\x09R\x0aactorTypes\"\xaa\x01\x0a\x0fNodeDescription\x12\x18\x0a\x07mem"
+    b"bers\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18\x02 \x03(\x09R\x0aactorTypes\x12)\x0a\x10repli"
+    b"cated_types\x18\x03 \x03(\x09R\x0freplicatedTypes\x121\x0a\x06stored\x18\x04 \x03(\x0b2\x19.orbit.embedded.Place"
+    b"mentR\x06stored2\x96\x01\x0a\x0cClaimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.e"
+    b"mbedded.ClaimResponse\x12B\x0a\x08Describe\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb"
+    b"\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -41,9 +43,12 @@ COMMENTS: dict[str, str] = {
     'orbit.embedded.Route': 'The two ends of a call, each as "namespace:key". A callee with another name rejects the call.',
     'orbit.embedded.Route.caller': 'The calling node.',
     'orbit.embedded.Route.callee': 'The node that the caller expects at this address.',
+    'orbit.embedded.Route.actor_types': 'For Describe: the actor types whose stored states the caller asks about.',
     'orbit.embedded.NodeDescription': 'What a node runs.',
     'orbit.embedded.NodeDescription.members': 'The members of its Raft group, each as "namespace:key"; none if it runs no Raft, or has an empty log.',
     'orbit.embedded.NodeDescription.actor_types': 'The actor types that it hosts.',
+    'orbit.embedded.NodeDescription.replicated_types': 'The actor types that it replicates in its Raft group.',
+    'orbit.embedded.NodeDescription.stored': "For each type of the request, the nodes that have its states by this node's record.",
     'orbit.embedded.ClaimService': "Served by each node that has a static list of nodes, and a folder or a shared log. It stores only its peers' claims.",
     'orbit.embedded.ClaimService.CheckClaim': "Compares a claim with the callee's record, and stores a binding claim to which it has no objection.",
     'orbit.embedded.ClaimService.Describe': 'Returns what the callee runs.',

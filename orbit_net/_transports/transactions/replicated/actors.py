@@ -1,0 +1,89 @@
+"""A member's access to the replicated actors: waits until the group can serve them, and reads their states."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import anyio
+
+from orbit_net._base.aio.tasks import Signal
+from orbit_net._transports.transactions.core.read import check_unchanged, reading
+from orbit_net._transports.transactions.replicated.rows import state_row
+from orbit_net._transports.transactions.transaction_id import as_text, name_of
+from orbit_net.errors import NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, TransactionAborted
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from orbit_net._transports.common.replication import Group
+    from orbit_net._transports.transactions.core.behaviours import Behaviours
+    from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net.model import AddressableReference
+
+
+def unavailable(error: OrbitError) -> TransactionAborted:
+    """Return the abort for an error of the group that has left nothing in doubt."""
+    is_passing = isinstance(error, (NotLeader, OutcomeUnknown, ProposalDropped))
+    return TransactionAborted(f"the Raft group is unavailable: {error}", retryable=is_passing)
+
+
+class ReplicatedActors:
+    """The actors of the types that ``behaviours`` has. The coroutines raise :class:`TransactionAborted`.
+
+    Attributes:
+        closed: For each type whose states the group may lack, the reason.
+    """
+
+    def __init__(self, group: Group, behaviours: Behaviours) -> None:
+        self.group = group
+        self.types: Collection[str] = behaviours.by_type.keys()
+        self.closed = dict.fromkeys(self.types, "the node has not caught up with its Raft group")
+        self._behaviours = behaviours
+        self._opened = Signal()
+
+    def open(self, actor_type: str) -> None:
+        """Let transactions use a type."""
+        self.closed.pop(actor_type, None)
+        self._opened.set()
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether :meth:`wait_usable` would return immediately for any actors."""
+        return self.group.is_usable and not self.closed
+
+    async def wait_usable(self, actors: Iterable[AddressableReference], timeout: float) -> None:
+        """Wait until the group can take a request for ``actors``."""
+        deadline = anyio.current_time() + timeout
+        try:
+            await self.group.wait_usable(timeout)
+        except OrbitError as error:
+            raise unavailable(error) from error
+        for actor_type in {actor.addressable_type for actor in actors}:
+            with anyio.CancelScope(deadline=deadline):
+                while actor_type in self.closed:
+                    await self._opened.wait()
+            if actor_type in self.closed:
+                reason = f"the Raft group does not serve {actor_type!r} yet: {self.closed[actor_type]}"
+                raise TransactionAborted(reason, retryable=True)
+
+    async def catch_up(self, actors: Iterable[AddressableReference], timeout: float) -> None:
+        """Wait until this member has applied everything that was committed before the call."""
+        if not self.is_usable:
+            await self.wait_usable(actors, timeout)
+        try:
+            await self.group.read_index(timeout)
+        except OrbitError as error:
+            raise unavailable(error) from error
+
+    def text(self, actor: AddressableReference) -> str:
+        """Return an actor's state in this member's replica. Raises :class:`TransactionRefused` if ``initial`` fails."""
+        stored = self.group.table.get(state_row(*name_of(actor)))
+        if stored is not None:
+            return stored
+        actor = as_text(actor)
+        return self._behaviours.attempt(actor, None, [reading("read", actor)])[0]
+
+    def check_unchanged(self, reads: Iterable[TransactionOperation]) -> None:
+        """Raise :class:`StaleRead` if this member's replica differs from what was read."""
+        for read in reads:
+            check_unchanged(read.target_actor, self.text(read.target_actor), [read])

@@ -1,0 +1,136 @@
+"""The rules by which the leader evaluates the requests of transactions. Sans-IO.
+
+A mixed transaction's outcome is final once any member has reported it. A commit has a row until all its participants
+have acknowledged it. An abort has none: it raises the coordinator's *epoch*, and a commit needs the epoch that its
+coordinator has read before the first Prepare. So one abort also aborts that coordinator's other undecided
+transactions, which are retried.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._base.strict_json import read_own_json
+from orbit_net._transports.common.replication import Evaluation
+from orbit_net._transports.transactions.core.messages import new_operation
+from orbit_net._transports.transactions.core.read import READ, asks_for_state
+from orbit_net._transports.transactions.core.records import REMOVED
+from orbit_net._transports.transactions.core.refusals import OwnRefusal
+from orbit_net._transports.transactions.core.texts import sendable
+from orbit_net._transports.transactions.replicated.requests import Decision, Failure
+from orbit_net._transports.transactions.replicated.rows import COMMIT, epoch_row, moved_row, state_row, type_row
+from orbit_net._transports.transactions.transaction_id import reference_of
+from orbit_net.errors import TransactionRefused
+
+if TYPE_CHECKING:
+    from orbit_net._transports.common.replication import Read
+    from orbit_net._transports.transactions.core.behaviours import Behaviours
+    from orbit_net._transports.transactions.core.messages import TransactionOperation
+
+_FENCED: Final = Failure("the Raft group has aborted it, because a participant could not reach its coordinator", True)
+
+
+class Executor:
+    """Evaluates requests with the ``behaviours`` of the node ``name``, while that is the leader."""
+
+    def __init__(self, name: str, behaviours: Behaviours) -> None:
+        self._name = name
+        self._behaviours = behaviours
+
+    def execute(self, request: list[Any], read: Read) -> Evaluation:
+        """Return the result and the writes of a request. Raises :class:`ValueError` for an unknown one."""
+        match request:
+            case ["commit", operations, decision, value, states]:
+                return self._commit(read, operations, decision and Decision(*decision), value, states)
+            case ["resolve", uuid, coordinator]:
+                return _resolve(read, uuid, coordinator)
+            case ["finish", uuids]:
+                return Evaluation(True, None, {COMMIT + uuid: None for uuid in uuids})
+            case ["move", actor_type, states, last_of]:
+                return _move(read, actor_type, states, last_of)
+            case ["open", actor_type]:
+                return Evaluation(True, None, {type_row(actor_type): "open"})
+            case ["look up"]:
+                return Evaluation(False)
+        raise ValueError("it is of an unknown kind")
+
+    def _commit(
+        self, read: Read, operations: list[list[Any]], decision: Decision | None, value: Any, states: list[Any]
+    ) -> Evaluation:
+        writes: dict[str, str | None] = {}
+        if decision is not None:
+            if read(epoch_row(decision.coordinator)) != decision.epoch:
+                return Evaluation(False, _FENCED)
+            writes[COMMIT + decision.uuid] = decision.record
+        by_actor, has_reads = _by_actor(operations)
+        # Stale reads come first: a refusal of operations that rest on one must not be final.
+        for is_check in (True, False) if has_reads else (False,):
+            for name, own in by_actor.items():
+                try:
+                    if is_check:
+                        self._check_reads(read, name, own, states)
+                    else:
+                        self._apply(read, name, own, writes)
+                except TransactionRefused as error:
+                    refusal = sendable(str(error)) or "refused" if isinstance(error, OwnRefusal) else None
+                    reason = sendable(f"{own[0].target_actor} voted NO: {error}")
+                    return Evaluation(False, Failure(reason, error.retryable, refusal, name))
+        return Evaluation(True, (value, states) if states or value is not None else None, writes)
+
+    def _stored(self, read: Read, name: tuple[str, str]) -> tuple[str, str | None]:
+        """Return the row of an actor, and its text."""
+        actor_type = name[0]
+        if actor_type not in self._behaviours.by_type:
+            reason = f"the Raft leader {self._name} does not replicate {actor_type!r}: give all voters its participant"
+            raise TransactionRefused(reason, retryable=True)
+        row = state_row(*name)
+        return row, read(row)
+
+    def _check_reads(
+        self, read: Read, name: tuple[str, str], operations: list[TransactionOperation], states: list[Any]
+    ) -> None:
+        reads = [operation for operation in operations if operation.operation_type == READ]
+        if reads:
+            actor, (_, stored) = reads[0].target_actor, self._stored(read, name)
+            text, _ = self._behaviours.attempt(actor, stored, reads)
+            if asks_for_state(reads):
+                states.append((*name, text))
+
+    def _apply(
+        self, read: Read, name: tuple[str, str], operations: list[TransactionOperation], writes: dict[str, str | None]
+    ) -> None:
+        changes = [operation for operation in operations if operation.operation_type != READ]
+        if changes:
+            row, stored = self._stored(read, name)
+            _, after = self._behaviours.attempt(changes[0].target_actor, stored, changes)
+            writes[row] = None if after == REMOVED else after
+
+
+def _by_actor(operations: list[list[Any]]) -> tuple[dict[tuple[str, str], list[TransactionOperation]], bool]:
+    """Return the operations of each actor, and whether any is a read."""
+    by_actor: dict[tuple[str, str], list[TransactionOperation]] = {}
+    has_reads = False
+    for actor_type, key, identity, kind, data, undo in operations:
+        actor = reference_of(actor_type, key)
+        operation = new_operation(identity, actor, kind, read_own_json(data), undo and read_own_json(undo), data, undo)
+        by_actor.setdefault((actor_type, key), []).append(operation)
+        has_reads = has_reads or kind == READ
+    return by_actor, has_reads
+
+
+def _resolve(read: Read, uuid: str, coordinator: str) -> Evaluation:
+    """Return whether a transaction has committed. If not, it never will."""
+    if read(COMMIT + uuid) is not None:
+        return Evaluation(True, True)
+    row = epoch_row(coordinator)
+    return Evaluation(True, False, {row: str(int(read(row) or 0) + 1)})
+
+
+def _move(read: Read, actor_type: str, states: dict[str, str], last_of: str | None) -> Evaluation:
+    """Store states of a former host, unless transactions may have changed them. ``last_of`` has no further ones."""
+    if read(type_row(actor_type)) is not None:
+        return Evaluation(False)
+    writes: dict[str, str | None] = {state_row(actor_type, key): text for key, text in states.items()}
+    if last_of is not None:
+        writes[moved_row(actor_type, last_of)] = "moved"
+    return Evaluation(True, None, writes)

@@ -1,0 +1,91 @@
+"""The requests that transactions submit to the group, and their results. Each is a JSON array, led by its kind."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.transactions.transaction_id import name_of
+from orbit_net.errors import OrbitError, TransactionAborted, TransactionRefused
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from orbit_net._transports.common.replication import Outcome
+    from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net.model import AddressableReference
+
+LOOK_UP: Final = ("look up",)
+"""Changes nothing. With a key, it returns the receipt, if the member's earlier requests or any other have left one."""
+
+
+class Decision(NamedTuple):
+    """Makes a commit the decision for hosted participants. It fails unless the coordinator is still in ``epoch``."""
+
+    uuid: str
+    coordinator: str
+    epoch: str | None
+    record: str
+
+
+class Failure(NamedTuple):
+    """The result of a commit that has failed. ``actor`` is the name of the one that has voted no, if any."""
+
+    reason: str
+    retryable: bool = False
+    refusal: str | None = None
+    actor: tuple[str, str] | None = None
+
+
+class Repeated(Exception):
+    """Ends an attempt whose idempotency key has a receipt."""
+
+    def __init__(self, result: Any) -> None:
+        super().__init__("an earlier call with the same idempotency key has committed")
+        self.result = result
+
+
+def commit_request(
+    operations: Iterable[TransactionOperation],
+    decision: Decision | None = None,
+    value: Any = None,
+    states: Mapping[AddressableReference, str] = {},
+) -> tuple[Any, ...]:
+    """Return the request to apply operations. ``value`` and the hosted actors' ``states`` go into its result."""
+    fields = [
+        (*name_of(each.target_actor), each.operation_id, each.operation_type, each.data_text, each.compensation_text)
+        for each in operations
+    ]
+    return "commit", fields, decision, value, [(*name_of(actor), text) for actor, text in states.items()]
+
+
+def value_in(result: Any) -> Any:
+    """Return the ``value`` of a commit's request."""
+    return None if result is None else result[0]
+
+
+def states_in(result: Any, actors: Iterable[AddressableReference]) -> dict[AddressableReference, str]:
+    """Return the texts in a commit's result, by those of ``actors`` that have one."""
+    if result is None:
+        return {}
+    by_name = {name_of(actor): actor for actor in actors}
+    return {by_name[actor_type, key]: text for actor_type, key, text in result[1]}
+
+
+def error_of(outcome: Outcome) -> OrbitError | Repeated | None:
+    """Return what ends the attempt of a commit with this outcome, or None if it has committed."""
+    match outcome.verdict:
+        case Verdict.SUCCEEDED:
+            return None
+        case Verdict.FAILED:
+            failure = Failure(*outcome.result)
+            return TransactionAborted(failure.reason, retryable=failure.retryable, refusal=failure.refusal)
+        case Verdict.REPEATED:
+            return Repeated(outcome.result)
+        case Verdict.TOO_LARGE:
+            return TransactionAborted(
+                f"the transaction is too large for the Raft group: {outcome.result}. It carries all operations, and "
+                "the new states of their actors: split these, or give their type a host"
+            )
+        case _:
+            return TransactionRefused(outcome.result)
