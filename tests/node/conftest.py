@@ -1,6 +1,10 @@
 """Shorter waits before a node logs or changes its readiness. The nodes have real sockets, so time is real too."""
 
+from dataclasses import replace
+
 import pytest
+
+from orbit_net._transports.raft.member.duties import CONFIG
 
 
 @pytest.fixture
@@ -10,3 +14,8 @@ def impatient(monkeypatch):
     monkeypatch.setattr("orbit_net._transports.raft.member.duties._ELECTIONS", 0.1)
     monkeypatch.setattr("orbit_net._transports.raft.events.notifications._FOUNDING_TIME", 0.1)
     monkeypatch.setattr("orbit_net._base.log.rate_limit.PASSING", 0.05)
+
+
+@pytest.fixture
+def frequent_snapshots(monkeypatch):
+    monkeypatch.setattr("orbit_net._node.group.CONFIG", replace(CONFIG, snapshot_threshold=4))

@@ -11,6 +11,7 @@ from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.node import EmbeddedNode
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue
 from orbit_net.security import ClusterSecurity
+from orbit_net.transactions import PostgresParticipant
 from support.embedded_nodes import Amount, secret
 from support.imports import loaded_by
 
@@ -48,7 +49,14 @@ MISTAKES = {
     "machine and shared log": ({"data": None, "shared_log": URL, **RAFT}, "a single worker"),
     "shared log as bytes": ({"data": None, "shared_log": URL.encode()}, "connection string"),
     "replaces a name": ({"replaces": "node-a", **BANK}, "the ID from the error"),
-    "no hosts": ({"participants": {"Account": Amount()}}, "no node hosts 'Account'"),
+    "database without a host": ({"participants": {"Db": PostgresParticipant(URL, print)}}, "no node hosts 'Db'"),
+    "replicated function": ({"participants": {"Account": print}}, "a Behaviour"),
+    "replicas without a folder": ({"participants": {"Account": Amount()}, "data": None}, "pass data="),
+    "replica of no voter": ({"participants": {"Account": Amount()}, "voters": ["b"]}, "only the voters can use it"),
+    "replica and shared log": (
+        {"participants": {"Account": Amount()}, "data": None, "shared_log": URL},
+        "cannot replicate it",
+    ),
     "empty hosts": ({"hosts": {"Account": []}}, "no node hosts 'Account'"),
     "unlisted host": ({"hosts": {"Account": "c"}}, "some of the peers"),
     "host without a participant": ({"hosts": {"Account": ["a", "b"]}}, "add that type to its participants"),

@@ -1,0 +1,204 @@
+"""``transact(idempotency_key=)`` commits once, on every kind of participant."""
+
+import time
+
+import anyio
+import pytest
+
+from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net.errors import (
+    ConfigurationError,
+    OutcomeUnknown,
+    TransactionAborted,
+    TransactionInDoubt,
+    TransactionRefused,
+)
+from orbit_net.raft import KeyValueStore, UserCommand
+from support.embedded_nodes import member
+from support.replicated_nodes import ANN, BOB, TILL, bank, transfer
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+KINDS = {
+    "replicated": ("abc", {}),
+    "mixed": ("abc", {"hosts": {"Till": "b"}}),
+    "hosted": ("abc", {"hosts": {"Account": "a", "Till": "b"}, "machine": KeyValueStore}),
+    "lone": ("a", {}),
+}
+every_kind = pytest.mark.parametrize(("names", "options"), KINDS.values(), ids=KINDS)
+
+
+@every_kind
+@pytest.mark.usefixtures("frequent_snapshots")
+async def test_order_commits_once_on_any_node_concurrently_and_after_a_restart(tmp_path, names, options):
+    shop = TILL if "hosts" in options else BOB
+    async with bank(tmp_path, names, **options) as nodes:
+
+        async def buy(name, key="order-1", price=60):
+            await nodes[name].transact(transfer(price, ANN, shop), idempotency_key=key)
+
+        async with anyio.create_task_group() as tasks:
+            for name in names * 2:
+                tasks.start_soon(buy, name)  # a second purchase would be refused for lack of money
+        with pytest.raises(TransactionRefused, match="already used for another request"):
+            await buy("a", price=1)
+        with pytest.raises(TransactionAborted, match="not enough money"):
+            await buy("a", "order-2")
+        for number in range(2, 12):
+            await buy("a", f"order-{number}", 1)
+        await nodes.stop()
+        await nodes.start(*names)
+        await buy(names[-1])
+        assert await nodes.read("a", ANN, shop) == [30, 170]
+
+
+@every_kind
+async def test_function_runs_once_and_its_result_is_repeated(tmp_path, names, options):
+    async with bank(tmp_path, names, **options) as nodes:
+        runs = []
+
+        async def empty(transaction):
+            runs.append(await transaction.read(ANN))
+            await transaction.add_operation(ANN, "change", -runs[-1])
+            return {"took": runs[-1]}
+
+        async def idle(transaction):
+            runs.append(None)
+            return len(runs)
+
+        for name in names * 2:
+            assert await nodes[name].transact(empty, idempotency_key="once") == {"took": 100}
+            assert await nodes[name].transact(idle, idempotency_key="idle") == 2
+        assert runs == [100, None]
+        with pytest.raises(TransactionRefused, match="already used"):
+            await nodes["a"].transact(transfer(0), idempotency_key="once")
+
+
+async def test_function_that_fails_because_the_first_call_has_committed_returns_the_first_result(tmp_path):
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+
+        async def first(transaction):
+            await transaction.add_operation(ANN, "set", 0)
+            return "sold"
+
+        async def second(transaction):
+            await nodes["a"].transact(first, idempotency_key="order")
+            raise LookupError("sold out")
+
+        assert await nodes["a"].transact(second, idempotency_key="order") == "sold"
+
+
+async def test_repetition_returns_what_the_actors_have_sent_with_their_votes(tmp_path):
+    operations = [(ANN, "orbit.read"), (TILL, "orbit.read"), *transfer(1, ANN, TILL)]
+    async with bank(tmp_path, "a", hosts={"Till": "a"}) as nodes:
+        for _ in range(2):
+            assert await nodes["a"].transact(operations, idempotency_key="order") == {ANN: "100", TILL: "100"}
+
+
+@pytest.mark.parametrize("result", [(1, 2), {1: 2}, object()], ids=["tuple", "number as a key", "object"])
+async def test_result_that_no_repetition_could_return_aborts(tmp_path, result):
+    async def work(transaction):
+        await transaction.add_operation(ANN, "change", 1)
+        return result
+
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        with pytest.raises(ConfigurationError, match="must return a JSON value"):
+            await nodes["a"].transact(work, idempotency_key="order")
+        assert await nodes.read("a", ANN) == [100]
+
+
+@pytest.mark.parametrize("is_appended", [False, True])
+async def test_unknown_outcome_is_resent_with_a_key_and_reported_without_one(tmp_path, monkeypatch, is_appended):
+    submit, losses = SystemClient.submit, []
+
+    async def lossy(client, *arguments):
+        if losses and not is_appended:
+            raise losses.pop()
+        outcome = await submit(client, *arguments)
+        if losses:
+            raise losses.pop()
+        return outcome
+
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        monkeypatch.setattr(SystemClient, "submit", lossy)
+        losses.append(OutcomeUnknown("lost"))
+        await nodes["a"].transact(transfer(60), idempotency_key="order")
+        assert await nodes.read("a", ANN) == [40]
+        losses.append(OutcomeUnknown("lost"))
+        with pytest.raises(TransactionInDoubt, match="lost"):
+            await nodes["a"].transact(transfer(1))
+        losses.extend(OutcomeUnknown("lost") for _ in range(1_000))
+        with pytest.raises(TransactionInDoubt, match="lost"):
+            await nodes["a"].transact(transfer(1), idempotency_key="other", within=0.05)
+
+
+async def test_key_holds_for_its_time_and_a_full_table_refuses_only_new_keys(tmp_path, monkeypatch):
+    now = [time.time_ns() // 1_000_000]
+    monkeypatch.setattr("orbit_net._transports.raft.running.driver._now", lambda: now[0])
+    monkeypatch.setattr("orbit_net._transports.raft.system.receipts.MAX_RECEIPTS", 2)
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+
+        async def pay(key, **options):
+            await nodes["a"].transact(transfer(1), idempotency_key=key, **options)
+            return (await nodes.read("a", BOB))[0] - 100
+
+        assert [await pay("usual"), await pay("long", idempotency_ttl=3_600)] == [1, 2]
+        now[0] += 599_000
+        with pytest.raises(TransactionRefused, match="shorter idempotency_ttl"):
+            await pay("third")
+        assert await pay("usual") == 2
+        now[0] += 1_000
+        assert [await pay("usual"), await pay("long")] == [3, 3]
+
+
+async def test_one_id_serves_a_transaction_and_a_command(tmp_path):
+    async with bank(tmp_path, machine=KeyValueStore) as nodes:
+        await nodes["a"].transact(transfer(1), idempotency_key="order")
+        claim = UserCommand({"CompareAndSet": {"key": "first", "expected": None, "value": "ann"}})
+        results = [await node.raft.propose(claim, idempotency_key="order") for node in nodes.nodes.values()]
+        assert results == [results[0]] * 3
+        assert results[0].result is True
+
+
+async def test_leader_without_transactions_decides_those_of_its_peers(tmp_path):
+    async with bank(tmp_path, "ab", started=False, hosts={"Account": "a"}, machine=KeyValueStore) as nodes:
+        await nodes.start("a", wait=False)
+        async with member("b", nodes.peers, tmp_path) as b:
+            await b.wait_ready()
+            if not b.raft.is_leader():
+                await nodes.nodes["a"].raft.transfer_leadership(b.raft.node_id)
+            for _ in range(2):
+                await nodes["a"].transact(transfer(60), idempotency_key="order")
+            assert await nodes.read("a", ANN) == [40]
+
+
+async def test_first_key_of_a_new_group_works_while_a_member_is_down(tmp_path):
+    async with bank(tmp_path, hosts={"Account": "a"}, machine=KeyValueStore) as nodes:
+        await nodes["a"].transact(transfer(1))
+        await nodes.stop()
+        await nodes.start("a", "b")
+        await nodes["b"].transact(transfer(1), idempotency_key="order")
+
+
+async def test_lone_node_has_no_raft_log_before_its_first_key(tmp_path):
+    async with bank(tmp_path, "a") as nodes:
+        await nodes["a"].transact(transfer(1))
+        assert not (tmp_path / "a" / "raft").exists()
+        await nodes["a"].transact(transfer(1), idempotency_key="order")
+        assert nodes.nodes["a"].transactions.state(ANN) == 98
+
+
+async def test_mistakes_are_refused_before_anything_changes(tmp_path):
+    async with bank(tmp_path, "ab", hosts={"Account": "a"}) as nodes:
+        with pytest.raises(ConfigurationError, match="needs a Raft group"):
+            await nodes["a"].transact(transfer(1), idempotency_key="order")
+    async with bank(tmp_path / "other", "a", hosts={}) as nodes:
+        for options, text in [
+            ({"idempotency_key": 7}, "must be a string"),
+            ({"idempotency_key": ""}, "must be a string"),
+            ({"idempotency_ttl": 5}, "without an idempotency_key"),
+            ({"idempotency_key": "order", "idempotency_ttl": 0}, "idempotency_ttl"),
+        ]:
+            with pytest.raises(ConfigurationError, match=text):
+                await nodes["a"].transact(transfer(1), **options)
+        assert await nodes.read("a", ANN) == [100]
