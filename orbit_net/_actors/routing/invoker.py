@@ -30,6 +30,7 @@ from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net._rpc.overload.start_queue import Lane
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._transports.streams.call_order import Line, Place, PlacedInvocation
+from orbit_net._transports.streams.caller_credentials import CallerCredentials
 from orbit_net._transports.streams.chain import calling, chain_of, comes_back
 from orbit_net._transports.streams.failure import error_of
 from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault
@@ -44,7 +45,6 @@ from orbit_net._transports.streams.reply_to import (
     STALE,
 )
 from orbit_net._transports.streams.sizes import WIDEST, oversized_result
-from orbit_net._transports.streams.tokens import provider_of
 from orbit_net.errors import (
     ConfigurationError,
     ConnectionLost,
@@ -111,7 +111,7 @@ class Invoker:
         self.settings = settings
         self._links = links
         self._random = random
-        self._token_provider = provider_of(links.channels.interceptors)
+        self._credentials = CallerCredentials(links.channels.interceptors)
         self._here = here
         self._deadlocks = deadlocks
         self._nested_ends: BoundedDict[AddressableReference, float] = BoundedDict(_MAX_CALLEES)
@@ -184,8 +184,8 @@ class Invoker:
                 place = kept or Place()
                 if is_new:
                     place.enter(self._line_of(invocation, via))
-                if self._token_provider is not None and not place.token and self._running:
-                    await self._fetch_token(place, invocation, via, until)
+                if self._credentials.vary and not place.credential and self._running:
+                    await self._fetch_credential(place, invocation, via, until)
                     now = timers.now()
             else:
                 # Most local calls end here, without ever needing a line: see "Calls without a line" in call_order.
@@ -220,15 +220,16 @@ class Invoker:
                     self._deadlocks.remove(wait)
                 caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, now)
 
-    async def _fetch_token(self, place: Place, invocation: Invocation, via: Sequence[NodeId], until: float) -> None:
-        """Get the caller's bearer token, unless the actor is local. Later invocations of the actor wait meanwhile."""
-        assert self._token_provider is not None
+    async def _fetch_credential(
+        self, place: Place, invocation: Invocation, via: Sequence[NodeId], until: float
+    ) -> None:
+        """Get the caller's credential, unless the actor is local. Later invocations of the actor wait meanwhile."""
         route = self._cached_route(invocation.reference, via, 0)
         if route is not None and route[1] is None:
             return
         place.line_up()
         with anyio.CancelScope(deadline=until):
-            place.token = await self._token_provider()
+            place.credential = await self._credentials.fetch()
             return
         text = "timed out and was not executed: the token provider has not returned"
         raise OrbitTimeout(f"{invocation.reference}.{invocation.method} {text}")
@@ -332,10 +333,10 @@ class Invoker:
                     emit_retry(invocation, attempts, last)
                 # A retry keeps its token, unless that could not even open a stream: it may be in rotation.
                 link = place.route[1]
-                needs_token = place.token and link is not None and link.has_rejected(place.token)
+                needs_token = place.credential and link is not None and link.has_rejected(place.credential)
                 await self._pause(place, self._retry_delay(attempts, pending), until)
                 if needs_token and anyio.current_time() < until:
-                    await self._fetch_token(place, invocation, via, until)
+                    await self._fetch_credential(place, invocation, via, until)
                 now = anyio.current_time()
         finally:
             last = outcome = None  # break the reference cycle through the error's traceback

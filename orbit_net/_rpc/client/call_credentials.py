@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.interceptors import OutgoingCall
     from orbit_net._rpc.http2.metadata import MetadataLike
     from orbit_net._rpc.interceptor import Interceptor
+
+    Pairs = tuple[tuple[str, Any], ...]
+    MetadataProvider = Callable[["AuthContext"], Awaitable[Pairs]]
 
 _SERVER_ONLY: Final = frozenset(
     {
@@ -63,6 +67,12 @@ class AuthContext:
 
     method: str
     service_url: str
+
+
+def auth_context(method: str, authority: str) -> AuthContext:
+    """Return the description of a call of ``method`` on the server ``authority``."""
+    service = method.rpartition("/")[0]
+    return AuthContext(method, f"https://{authority.removesuffix(':443')}{service}")
 
 
 class CredentialsInterceptor(ABC):
@@ -104,6 +114,7 @@ class CallCredentials(CredentialsInterceptor):
 
     The provider runs once per call, within the call's deadline, and should cache its tokens. If it raises an
     :class:`~orbit_net.errors.RpcError`, the call fails with that; any other exception gives UNAUTHENTICATED.
+    With ``connect()``, it runs for each invocation and each listed address, in the caller's context.
 
     Args:
         provider: Takes an :class:`AuthContext` and returns metadata or None. An ``async def`` function is awaited on
@@ -122,35 +133,40 @@ class CallCredentials(CredentialsInterceptor):
     ) -> None:
         if not callable(provider):
             raise ConfigurationError(f"the call credentials provider must be a function, not {type(provider).__name__}")
-        self._provider = provider
-        self._blocking = not (iscoroutinefunction(provider) or iscoroutinefunction(type(provider).__call__))
+        is_blocking = not (iscoroutinefunction(provider) or iscoroutinefunction(type(provider).__call__))
+        self._provide: MetadataProvider = partial(_metadata_from, provider, is_blocking)
         self._allow_plaintext = allow_plaintext
 
     async def __call__(self, call: OutgoingCall, proceed: Callable[[OutgoingCall], Awaitable[None]], /) -> None:
         """Add the authentication metadata from the provider function to ``call``, then run the next interceptor."""
         if not (call.secure or self._allow_plaintext):
             raise RpcError(Status.UNAUTHENTICATED, "call credentials require TLS, and the channel is plaintext")
-        service = call.method.rpartition("/")[0]
-        metadata = await self._fetch(
-            AuthContext(call.method, f"https://{call.authority.removesuffix(':443')}{service}")
-        )
-        try:
-            call.metadata.extend(decode_metadata(encode_metadata(metadata or ())))
-        except MetadataError:  # its text may quote the value
-            raise RpcError(Status.UNAUTHENTICATED, "the credentials provider returned invalid metadata") from None
+        call.metadata.extend(await self._provide(auth_context(call.method, call.authority)))
         await proceed(call)
-
-    async def _fetch(self, context: AuthContext) -> Any:
-        try:
-            if self._blocking:
-                result = await run_provider(self._provider, lambda: self._provider(context))
-            else:
-                result = self._provider(context)
-            return await result if isawaitable(result) else result
-        except Exception as error:
-            if isinstance(error, RpcError) and error.status not in _SERVER_ONLY:
-                raise
-            raise provider_failure(error, "the credentials provider") from error
 
     def __repr__(self) -> str:
         return f"<CallCredentials, {'also in plaintext' if self._allow_plaintext else 'over TLS'}>"
+
+
+def redirect_credentials(
+    interceptor: CallCredentials, wrap: Callable[[MetadataProvider], MetadataProvider]
+) -> CallCredentials:
+    """Return a copy of ``interceptor`` whose provider is ``wrap(provider)``. A provider raises :class:`RpcError`."""
+    redirected = copy(interceptor)
+    redirected._provide = wrap(redirected._provide)  # noqa: SLF001 - not public
+    return redirected
+
+
+async def _metadata_from(provider: Callable[[AuthContext], Any], is_blocking: bool, context: AuthContext) -> Pairs:
+    """Return the valid metadata of a provider. Raises :class:`RpcError`."""
+    try:
+        result = await run_provider(provider, lambda: provider(context)) if is_blocking else provider(context)
+        metadata = await result if isawaitable(result) else result
+    except Exception as error:
+        if isinstance(error, RpcError) and error.status not in _SERVER_ONLY:
+            raise
+        raise provider_failure(error, "the credentials provider") from error
+    try:
+        return tuple(decode_metadata(encode_metadata(metadata or ())).items())
+    except MetadataError:  # its text may quote the value
+        raise RpcError(Status.UNAUTHENTICATED, "the credentials provider returned invalid metadata") from None

@@ -68,6 +68,10 @@ class ChannelFactory:
             channel.context = replace(channel.context, size_setting=self._size_setting)
         return channel
 
+    def authority(self, target: str) -> str:
+        """Return the ``:authority`` of the calls to ``target``. Raises what :meth:`make` does."""
+        return self.make(target).context.methods.authority.decode()
+
     def with_connector(self, connector: Callable[[str], Awaitable[ByteStream]]) -> ChannelFactory:
         """Return a factory whose channels differ only in their route: each has one connection from ``connector``."""
         return ChannelFactory(

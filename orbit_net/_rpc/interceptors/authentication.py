@@ -34,15 +34,14 @@ _STATUS_TYPES: Final = frozenset({"Status", "StatusCode", "HTTPStatus"})
 
 
 class Authenticated(NamedTuple):
-    """The token by which :class:`BearerAuthentication` has admitted ``call``.
+    """The record that :class:`BearerAuthentication` has admitted ``call``.
 
-    ``verify`` takes a token, and returns its identity or raises :class:`grpclib.GRPCError`. A stream that carries the
-    requests of many callers needs it.
+    ``verify`` checks the call's token again, and returns its identity or raises :class:`grpclib.GRPCError`. A stream
+    that outlives its token needs it.
     """
 
     call: object
-    token: str
-    verify: Callable[[str], Awaitable[Any]]
+    verify: Callable[[], Awaitable[Any]]
 
     def __repr__(self) -> str:
         return "<Authenticated>"
@@ -84,8 +83,8 @@ class BearerAuthentication:
     These results reject the token too, and log an error: an exception or a failing status, also in a tuple; a plain
     tuple that starts with False; and a pair of False or None and a text. A text alone is an identity.
 
-    A stream of actor invocations is verified for each caller's token, and again before an invocation once 10 s have
-    passed. Any other call is verified once.
+    A stream of actor invocations is verified again before an invocation once 10 s have passed. Any other call is
+    verified once.
 
     The token is removed from the metadata that handlers see, and never appears in errors or logs.
     """
@@ -110,13 +109,13 @@ class BearerAuthentication:
         if call.method not in self._exempt:
             if token is None:
                 _refuse()
-            verify = partial(self._identity_of, call.method)
-            caller_identity.set(await verify(token))
-            _authenticated.set(Authenticated(handled_call.get(), token, verify))
+            verify = partial(self._identity_of, call.method, token)
+            caller_identity.set(await verify())
+            _authenticated.set(Authenticated(handled_call.get(), verify))
         await proceed(call)
 
     async def _identity_of(self, method: str, token: str) -> Any:
-        identity = await self._ask(token, method) if is_token(token) else None
+        identity = await self._ask(token, method)
         if not identity:
             _refuse()
         return identity

@@ -14,10 +14,9 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable
 
     from orbit_net._rpc.client.interceptors import OutgoingCall
-    from orbit_net._rpc.interceptor import Interceptor
 
     TokenProvider = Callable[[], Awaitable[str]]
 
@@ -63,27 +62,24 @@ class BearerToken(CredentialsInterceptor):
             call.metadata["authorization"] = f"Bearer {token}"
         await proceed(call)
 
+    def _redirect(self, wrap: Callable[[TokenProvider], TokenProvider]) -> None:
+        if not isinstance(self._token, str):
+            self._token = wrap(partial(_ask, self._token))
+
     def __repr__(self) -> str:
         where = "also in plain text" if self._allow_plaintext else "over TLS"
         kind = "one token" if isinstance(self._token, str) else "a provider's tokens"
         return f"<BearerToken {kind}, {where}>"
 
 
-def redirect_provider(
-    interceptors: Sequence[Interceptor[OutgoingCall]], provider: TokenProvider
-) -> tuple[Sequence[Interceptor[OutgoingCall]], TokenProvider | None]:
-    """Return ``interceptors`` with ``provider`` in place of the function of their ``BearerToken``, and that function.
+def redirect_token(interceptor: BearerToken, wrap: Callable[[TokenProvider], TokenProvider]) -> BearerToken:
+    """Return a copy of ``interceptor`` whose function is ``wrap(function)``, unless its token is fixed.
 
-    The function raises :class:`RpcError`. It is None, and nothing is replaced, if the token is fixed or there is none.
+    The function that ``wrap`` gets raises :class:`RpcError`.
     """
-    for index, interceptor in enumerate(interceptors):
-        if isinstance(interceptor, BearerToken):  # only the first adds its token
-            redirected = copy(interceptor)
-            own, redirected._token = redirected._token, provider  # noqa: SLF001 - not public
-            if isinstance(own, str):
-                break
-            return [*interceptors[:index], redirected, *interceptors[index + 1 :]], partial(_ask, own)
-    return interceptors, None
+    redirected = copy(interceptor)
+    redirected._redirect(wrap)  # noqa: SLF001 - not public
+    return redirected
 
 
 async def _ask(provider: Callable[[], Awaitable[str]]) -> str:

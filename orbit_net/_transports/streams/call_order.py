@@ -205,6 +205,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.call_variables import CallVariables
     from orbit_net._rpc.transport.timers import Timer, Timers
+    from orbit_net._transports.streams.caller_credentials import Credential
     from orbit_net._transports.streams.link import NodeLink
     from orbit_net._transports.streams.pending_invocation import AwaitedInvocation
     from orbit_net._transports.streams.reply_to import ReplyTo
@@ -406,8 +407,8 @@ class Place:
     """The failure of a lookup that it was waiting for."""
     call_variables: CallVariables = None
     """Those of the invocation's caller. The task of another invocation may send it."""
-    token = ""
-    """The caller's bearer token, which every attempt carries; empty if the link's own credentials apply."""
+    credential: Credential = ()
+    """The caller's credential, which every attempt carries; empty if the link's own credentials apply."""
     _wakeup: anyio.Event | None = None
 
     def enter(self, line: Line) -> None:

@@ -46,7 +46,6 @@ _MASK: Final = 2**64 - 1
 # Tags, which are field number * 8 + wire type: of MessageProto, of its content, and of an invocation.
 _ID, _SOURCE, _TARGET, _CONTENT, _ATTEMPTS = 0x08, 0x12, 0x1A, 0x22, 0x28
 _TIMEOUT, _LEASE, _CLIENT = b"\xa0\x06", b"\xa8\x06", b"\xba\x06"
-_TOKEN = b"\xc2\x06"
 _REQUEST, _RESPONSE, _VALUE = 0x22, 0x2A, 0x0A
 _REFERENCE, _METHOD, _ARGUMENTS, _REROUTED = 0x0A, 0x12, 0x1A, b"\x20\x01"
 _DURABLE = b"\xba\x06"
@@ -75,7 +74,6 @@ def written_short(
     timeout_ms: int,
     lease: int,
     client: str,
-    bearer_token: str = "",
 ) -> bytes | None:
     """Encode a message, or return None if it needs the general codec.
 
@@ -98,9 +96,6 @@ def written_short(
     if client:
         name = client.encode()
         data += _CLIENT, write(len(name)), name
-    if bearer_token:
-        token = bearer_token.encode()
-        data += _TOKEN, write(len(token)), token
     return b"".join(data)
 
 
@@ -137,7 +132,7 @@ def _invocation(content: Invocation) -> bytes:
 # --- reading ---------------------------------------------------------------------------------------
 
 
-def read_short(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, int, int, int, str, str] | None:
+def read_short(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, int, int, int, str] | None:
     """Decode a message into the arguments of :func:`written_short`, or return None if it needs the general codec."""
     # Reads may overrun the data; that is checked at the end.
     try:
@@ -146,7 +141,7 @@ def read_short(data: bytes) -> tuple[int, Content, NodeId | None, Target | None,
         return None
 
 
-def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, int, int, int, str, str]:
+def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, int, int, int, str]:
     number, at, source, target = 0, 0, None, None
     if data[0] == _ID:
         number, at = _number(data, 1)
@@ -158,7 +153,7 @@ def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, i
         target = _target(data[begin:at])
     begin, at = _span(data, at, _CONTENT)
     content = _content(data, begin, at)
-    attempts, timeout, lease, client, token = 0, 0, 0, "", ""
+    attempts, timeout, lease, client = 0, 0, 0, ""
     end = len(data)
     if at < end:
         if data[at] == _ATTEMPTS:
@@ -170,12 +165,9 @@ def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, i
         if data[at : at + 2] == _CLIENT:
             begin, at = _span(data, at + 1, _CLIENT[1])
             client = data[begin:at].decode()
-        if data[at : at + 2] == _TOKEN:
-            begin, at = _span(data, at + 1, _TOKEN[1])
-            token = data[begin:at].decode()
     if at != end:
         raise _OtherFormError
-    return number, content, source, target, attempts, timeout, lease, client, token
+    return number, content, source, target, attempts, timeout, lease, client
 
 
 def _content(data: bytes, at: int, end: int) -> Content:

@@ -12,7 +12,7 @@ import anyio
 from orbit_net._base.lru import BoundedDict
 from orbit_net._transports.streams.wire_message import WireMessage, opened
 from orbit_net.errors import ConnectError, DecodeError
-from orbit_net.model import InfoRequest, InfoResponse, Message, MessageConverter
+from orbit_net.model import InfoRequest, InfoResponse, MessageConverter
 
 if TYPE_CHECKING:
     from orbit_net._transports.streams.settings import LinkSettings
@@ -78,43 +78,47 @@ class Handshake:
         self._unidentified_peers = unidentified_peers
         self.unidentified = False
 
-    async def greet(self, stream: ClientStream[MessageProto, MessageProto]) -> None:
-        """Request the peer's node ID, which shows that the stream is open and reaches the right node.
+    def request(self) -> WireMessage:
+        """Return the request for the peer's node ID."""
+        return WireMessage(HANDSHAKE_ID, InfoRequest(), self._source, None)
+
+    async def greet(self, stream: ClientStream[MessageProto, MessageProto]) -> NodeId | None:
+        """Request the peer's node ID, which shows that the stream is open and reaches the right node. Return it.
 
         Raises :class:`ConnectError`. The caller must apply a timeout.
         """
-        self.unidentified = self._mode == "skipped"
-        if self.unidentified:
+        if self._mode == "skipped":
+            self.unidentified = True
             await stream.send_request()
-            return
-        await stream.send_message(MessageConverter.to_proto(Message(HANDSHAKE_ID, InfoRequest(), self._source)))
+            return None
+        await stream.send_message(self.request().to_proto())
         if self._mode == "required" or await self._introduces(stream):
-            self._on_answer(await stream.recv_message())
-            return
+            return self._on_answer(await stream.recv_message())
         # One version of Orbit-RS ignores the request. Do not wait again for a peer that ignored it before; :meth:`late`
         # handles a response that arrives after all.
         if (self._peer, self._target) in self._unidentified_peers:
             self.unidentified = True
-            return
+            return None
         with anyio.move_on_after(self._wait):
-            self._on_answer(await stream.recv_message())
-            return
+            return self._on_answer(await stream.recv_message())
         self._note(unidentified=True)
+        return None
 
     async def _introduces(self, stream: ClientStream[MessageProto, MessageProto]) -> bool:
         await stream.recv_initial_metadata()
         headers = stream.initial_metadata
         return headers is not None and headers.get(DRAINED) == INTRODUCES
 
-    def _on_answer(self, answer: MessageProto | None) -> None:
+    def _on_answer(self, answer: MessageProto | None) -> NodeId | None:
         content = None if answer is None else MessageConverter.from_proto(answer).content
         if isinstance(content, InfoResponse):
             self._check(content)
+            return content.node_id
         # The other version echoes every message.
-        elif isinstance(content, InfoRequest) and self._mode == "tried":
+        if isinstance(content, InfoRequest) and self._mode == "tried":
             self._note(unidentified=True)
-        else:
-            raise ConnectError(f"node handshake failed: {self._peer or self._target} did not identify itself")
+            return None
+        raise ConnectError(f"node handshake failed: {self._peer or self._target} did not identify itself")
 
     def _check(self, info: InfoResponse) -> None:
         if self._peer is not None and info.node_id != self._peer:

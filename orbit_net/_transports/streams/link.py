@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter, OrderedDict, deque
+from collections import Counter
 from dataclasses import replace
+from functools import partial
 from itertools import count
-from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 
-from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import Signal, TaskOwner
@@ -23,8 +22,11 @@ from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.http2.keepalive import PacedKeepalive
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.common.auth.cluster_security import presented
+from orbit_net._transports.streams.caller_credentials import CallerCredentials
 from orbit_net._transports.streams.fault import Fault, HopFailed, rejection
-from orbit_net._transports.streams.handshake import DRAINED, STAYS, Handshake, UnidentifiedPeers
+from orbit_net._transports.streams.handshake import Handshake, UnidentifiedPeers
+from orbit_net._transports.streams.link_queues import AdmissionQueue, InFlight
+from orbit_net._transports.streams.link_streams import LinkStreams, StreamEnd
 from orbit_net._transports.streams.pending_invocation import (
     AwaitedInvocation,
     PendingInvocation,
@@ -33,285 +35,35 @@ from orbit_net._transports.streams.pending_invocation import (
 )
 from orbit_net._transports.streams.reply_to import LINK_FULL, UNDRAINED
 from orbit_net._transports.streams.settings import LinkSettings, secured
-from orbit_net._transports.streams.sizes import check_request
-from orbit_net._transports.streams.tokens import LinkTokens
-from orbit_net._transports.streams.wire_message import WireMessage, writer_for
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import (
     ConfigurationError,
     ConnectError,
     ConnectionLost,
-    EncodeError,
     OrbitError,
     OrbitTimeout,
     RpcError,
 )
-from orbit_net.model import InfoRequest, InfoResponse, Invocation, Message, Unicast
+from orbit_net.model import InfoRequest, InfoResponse, Message, Unicast
 from orbit_net.proto.orbit.shared.services import ConnectionServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Sequence
 
     from anyio.abc import ByteStream
 
     from orbit_net._transports.streams.call_order import Forwarding, Place
+    from orbit_net._transports.streams.caller_credentials import Credential
+    from orbit_net._transports.streams.link_streams import Carry
     from orbit_net._transports.streams.reply_to import ReplyTo
-    from orbit_net.client import ClientStream, OutgoingCall, TlsConfig
+    from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import Content, NodeId, Target
     from orbit_net.net import Credentials, Peer
-    from orbit_net.proto.orbit.shared import MessageProto
     from orbit_net.security import ClusterSecurity
 
 _log = logging.getLogger("orbit_net.messaging")
-
-
-class LinkStream:
-    """The send and receive loops of one stream of a link.
-
-    ``work`` is set when there is something to send.
-    """
-
-    def __init__(
-        self,
-        peer: str,
-        in_flight: InFlight,
-        admission: AdmissionQueue,
-        handshake: Handshake,
-        work: Signal,
-        *,
-        tokens: LinkTokens,
-        max_message: int,
-    ) -> None:
-        self._tokens = tokens
-        self._max_message = max_message
-        self._peer = peer
-        self._in_flight = in_flight
-        self._admission = admission
-        self._handshake = handshake
-        self._work = work
-
-    async def carry(self, stream: ClientStream[MessageProto, MessageProto]) -> OrbitError:
-        """Send and receive until the stream ends, and return the reason."""
-        write = writer_for(stream)
-        stream.batch_writes = True
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._send, stream, write)
-            reason = await self._receive(stream)
-            tasks.cancel_scope.cancel()
-        return reason
-
-    async def _send(self, stream: ClientStream[Any, Any], write: Callable[[WireMessage], Any]) -> None:
-        now = current_backend().clock
-        try:
-            while True:
-                while self._in_flight.forsaken:
-                    number = self._in_flight.forsaken.popleft()
-                    if not self._handshake.unidentified:
-                        await stream.send_message(write(WireMessage.withdrawal(number)))
-                pending = self._in_flight.take()
-                if pending is None:
-                    await self._work.wait()
-                    continue
-                token = await self._token_of(pending) if self._tokens.of_stream else ""
-                if token is None:
-                    continue
-                try:
-                    message = pending.wire(now(), unidentified=self._handshake.unidentified)
-                    message.bearer_token = token
-                    check_request(message, self._max_message)
-                    await stream.send_message(write(message))
-                except (ConfigurationError, EncodeError, ValueError) as error:  # text that protobuf cannot encode
-                    self._in_flight.answered(pending.message.message_id)
-                    pending.undelivered(ConfigurationError(f"the invocation cannot be sent: {error}"))
-                if self._admission.waiting:
-                    self._admission.advance()
-        except OrbitError:
-            return  # the receive loop gets the same error
-
-    async def _token_of(self, pending: PendingInvocation) -> str | None:
-        """Return the token for a request's message. If there is none to be had, fail the request and return None."""
-        if not isinstance(pending.message.content, Invocation):
-            return ""
-        try:
-            return await self._tokens.for_message(pending.token)
-        except RpcError as error:
-            self._in_flight.answered(pending.message.message_id)
-            pending.undelivered(error)
-            self._admission.advance()
-            return None
-
-    async def _receive(self, stream: ClientStream[Any, Any]) -> OrbitError:
-        try:
-            while True:
-                received = await stream.recv_message()
-                if received is None:
-                    return ConnectionLost(f"{self._peer} ended the stream")
-                pending = self._in_flight.answered(received.message_id)
-                if pending is None:
-                    self._handshake.late(received)
-                    continue  # a late handshake, or a response after its timeout
-                pending.read(received, self._peer)
-                if self._in_flight.closed and not self._in_flight:
-                    return ConnectionLost(f"{self._peer} has shut down")
-                if self._admission.waiting:
-                    self._admission.advance()
-        except OrbitError as error:
-            return error
-
-    def __repr__(self) -> str:
-        return f"<LinkStream to {self._peer}>"
-
-
-# The states of a request. It ends exactly once, and then nothing of it is retained.
-#
-#     add ──▶ queued ──take──▶ in flight ──answered──▶ done
-#               ▲                  │ lost, idempotent: attempts + 1
-#               └──────────────────┤
-#                                  └ lost, not idempotent ──▶ failed
-
-
-class InFlight:
-    """The requests of one link: at most ``limit``, and ``queue_limit`` queued bytes unless a single one is larger.
-
-    Invariants: a request is either queued or in flight, and ``queued_size`` is the sum of the queued sizes.
-    """
-
-    __slots__ = ("_flying", "_limit", "_queue", "_queue_limit", "_tries", "closed", "forsaken", "queued_size")
-
-    def __init__(self, limit: int, queue_limit: int, tries: int) -> None:
-        self._limit = limit
-        self._queue_limit = queue_limit
-        self._tries = tries
-        self._queue: OrderedDict[int, PendingInvocation] = OrderedDict()
-        self._flying: dict[int, PendingInvocation] = {}
-        self.queued_size = 0
-        self.closed = False
-        """Whether the link accepts no further requests."""
-        self.forsaken: deque[int] = deque()
-        """IDs of sent requests whose callers were cancelled. The peer must be notified."""
-
-    def __len__(self) -> int:
-        return len(self._queue) + len(self._flying)
-
-    @property
-    def queued(self) -> int:
-        """The number of requests that wait to be sent."""
-        return len(self._queue)
-
-    def queued_tokens(self) -> list[str]:
-        """Return the bearer tokens of the requests that wait to be sent."""
-        return [pending.token for pending in self._queue.values()]
-
-    def latest_deadline(self) -> float:
-        """Return the latest deadline of the requests in flight."""
-        return max((pending.until for pending in self._flying.values()), default=-inf)
-
-    def has_room(self, size: int) -> bool:
-        """Return whether a request of ``size`` bytes fits."""
-        # A request above the byte limit is admitted to an empty queue, or it would wait for ever.
-        return len(self) < self._limit and (not self._queue or self.queued_size + size <= self._queue_limit)
-
-    def add(self, pending: PendingInvocation) -> None:
-        """Queue a request under its message ID."""
-        self._queue[pending.message.message_id] = pending
-        self.queued_size += pending.size
-
-    def take(self) -> PendingInvocation | None:
-        """Return the next request to send, and mark it as in flight."""
-        if not self._queue:
-            return None
-        number, pending = self._queue.popitem(last=False)
-        self.queued_size -= pending.size
-        self._flying[number] = pending
-        return pending
-
-    def answered(self, number: int) -> PendingInvocation | None:
-        """Remove and return the in-flight request with this ID, or return None."""
-        return self._flying.pop(number, None)
-
-    def withdraw(self, number: int) -> bool:
-        """Remove an abandoned request, and return whether it was never sent."""
-        pending = self._queue.pop(number, None)
-        if pending is not None:
-            self.queued_size -= pending.size
-            return True
-        pending = self._flying.pop(number, None)
-        if pending is not None and not pending.over:
-            self.forsaken.append(number)
-        return False
-
-    def lost(self) -> list[PendingInvocation]:
-        """Handle a lost connection, and return the requests that fail with an unknown outcome.
-
-        Idempotent ones with attempts left return to the front of the queue, in order.
-        """
-        self.forsaken.clear()
-        failed = []
-        again: list[PendingInvocation] = []
-        for pending in self._flying.values():
-            # The method may have run, so only an idempotent one is resent.
-            if pending.idempotent and pending.message.attempts + 1 < self._tries:
-                pending.again()
-                again.append(pending)
-            else:
-                failed.append(pending)
-        self._flying.clear()
-        # They are older than everything in the queue.
-        for pending in reversed(again):
-            number = pending.message.message_id
-            self._queue[number] = pending
-            self._queue.move_to_end(number, last=False)
-            self.queued_size += pending.size
-        return failed
-
-    def unsent(self) -> list[PendingInvocation]:
-        """Remove and return all queued requests, marked as never sent."""
-        found = list(self._queue.values())
-        for pending in found:
-            pending.submitted = False
-        self._queue.clear()
-        self.queued_size = 0
-        return found
-
-    def unread(self) -> list[PendingInvocation]:
-        """Remove and return all requests in flight, after the peer has confirmed that it did not read them."""
-        self.forsaken.clear()
-        found = list(self._flying.values())
-        self._flying.clear()
-        return found
-
-
-class AdmissionQueue:
-    """A FIFO queue of requests that wait for capacity on a link. A large request at the front is not overtaken.
-
-    It submits them itself. If it woke their tasks to do so, others could run first.
-    """
-
-    __slots__ = ("_has_room", "_submit", "waiting")
-
-    def __init__(self, has_room: Callable[[int], bool], submit: Callable[[PendingInvocation], None]) -> None:
-        self._has_room = has_room
-        self._submit = submit
-        self.waiting: OrderedDict[PendingInvocation, None] = OrderedDict()
-        """Usually empty."""
-
-    def advance(self) -> None:
-        """Submit the first requests, as far as they fit."""
-        while self.waiting:
-            pending = next(iter(self.waiting))
-            if not (pending.over or self._has_room(pending.size)):
-                return
-            del self.waiting[pending]
-            if not pending.over:
-                self._submit(pending)
-
-    def reject(self, reason: OrbitError) -> None:
-        """Fail all waiting requests as undelivered."""
-        while self.waiting:
-            pending, _ = self.waiting.popitem(last=False)
-            pending.undelivered(reason)
 
 
 class Link(Openable):
@@ -320,6 +72,7 @@ class Link(Openable):
     The stream opens on the first request. If it is lost, unsent requests wait for the next connection. Sent ones are
     resent if they are idempotent, and otherwise fail with :class:`ConnectionLost`, since they may have run. If
     connecting fails, all waiting requests fail with :class:`ConnectError`, and the next attempt follows a backoff.
+    Callers with different credentials get streams of their own: see :mod:`link_streams`.
 
     Use it with ``async with``, or run :meth:`run` in a task. Closing fails the pending requests.
 
@@ -329,7 +82,7 @@ class Link(Openable):
         target: The peer's channel target.
         settings: Timeouts and limits.
         tls: TLS settings, as for :class:`Channel`.
-        interceptors: Client interceptors, as for :class:`Channel`.
+        interceptors: Client interceptors, as for :class:`Channel`, or the credentials that were made from them.
         connector: Opens a byte stream, instead of a socket.
         random: Source of the backoff jitter.
         timers: A timer heap shared with other links.
@@ -348,7 +101,7 @@ class Link(Openable):
         *,
         settings: LinkSettings | None = None,
         tls: TlsConfig | Credentials | None = None,
-        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        interceptors: Sequence[Interceptor[OutgoingCall]] | CallerCredentials = (),
         connector: Callable[[], Awaitable[ByteStream]] | None = None,
         random: Random | None = None,
         timers: Timers | None = None,
@@ -370,31 +123,26 @@ class Link(Openable):
         self._in_flight: InFlight = InFlight(
             self.settings.max_pending, self.settings.max_queued, self.settings.max_attempts
         )
-        self._tokens = tokens = LinkTokens(interceptors, self._in_flight.queued_tokens)
-        self._options: dict[str, Any] = {"tls": tls, "interceptors": tokens.interceptors, "connector": connector}
+        if not isinstance(interceptors, CallerCredentials):
+            interceptors = CallerCredentials(interceptors)
+        self._credentials = interceptors
+        self._first_credential: Credential = ()
+        """That of the first stream of the latest connection."""
+        self._turns = count()
+        self._options: dict[str, Any] = {"tls": tls, "interceptors": interceptors.interceptors, "connector": connector}
         self._own_timers = timers is None
         self._timers = Timers() if timers is None else timers  # an empty Timers is falsy
         self._admission = AdmissionQueue(self._in_flight.has_room, self._submit)
         self._work = Signal()
-        self._stream_loops = LinkStream(
-            self._name,
-            self._in_flight,
-            self._admission,
-            self._handshake,
-            self._work,
-            tokens=tokens,
-            max_message=self.settings.max_message,
-        )
         self._tasks = TaskOwner("a link")
         self._scope: anyio.CancelScope | None = None
         self._open = False
-        self._peer_stays = False
         self._reason = ""
         self._rejection: Status | None = None
         self._relayed: Counter[str] = Counter()
         self._gate = LogRateLimiter.for_connections()
         self.connections = 0
-        """The number of streams opened so far."""
+        """The number of connections on which a stream has opened."""
 
     # --- lifecycle -------------------------------------------------------------------------------
 
@@ -468,13 +216,15 @@ class Link(Openable):
             while not self._in_flight.queued:
                 await self._work.wait()
             before = self.connections
-            reason, drained = await self._one_connection()
+            end = await self._one_connection()
+            reason = end.reason
             self._open = False
             if self.connections > before:
                 failures = 0
                 self._gate.reset()
-                self._settle(reason, drained=drained)
+                self._settle(end)
             else:
+                self._rejection = None if end.rejection is None else end.rejection.status
                 failures += 1
                 self._reason = str(reason)
                 level, extra = self._gate.level(anyio.current_time()), {"node": str(self.source), "peer": self._name}
@@ -488,34 +238,71 @@ class Link(Openable):
             if failures:
                 await anyio.sleep(self.settings.backoff.delay(failures, self._random))
 
-    def _settle(self, reason: OrbitError, *, drained: bool) -> None:
+    def _settle(self, end: StreamEnd, numbers: Collection[int] | None = None) -> None:
+        """Handle the unanswered requests of an ended stream: those with these IDs, or all."""
+        reason, drained = end.reason, end.is_drained
         _log.debug("the actor invocation stream to %s ended: %s", self._name, reason)
         # A draining peer confirms by a trailer that it never read the unanswered requests. Otherwise their outcome is
         # unknown.
         if drained:
-            if self._on_drained is not None and not (self._in_flight.closed or self._peer_stays):
+            if self._on_drained is not None and not (self._in_flight.closed or end.peer_stays):
                 self._on_drained()
-            for pending in self._in_flight.unread():
+            for pending in self._in_flight.unread(numbers):
                 pending.undelivered(reason)
         else:
-            for pending in self._in_flight.lost():
+            for pending in self._in_flight.lost(numbers):
                 pending.lost(reason)
 
     # --- one connection --------------------------------------------------------------------------
 
-    async def _one_connection(self) -> tuple[OrbitError, bool]:
-        """Run one connection, and return why it ended and whether the peer drained it."""
-        end: tuple[OrbitError, bool] = ConnectError(f"no link to {self._name}"), False
-        self._rejection, self._tokens.of_stream = None, ""
+    async def _one_connection(self) -> StreamEnd:
+        """Run one connection, and return how its last stream has ended."""
+        end = StreamEnd(ConnectError(f"no link to {self._name}"))
+        self._rejection, self._first_credential = None, ()
         with anyio.CancelScope() as scope:
             try:
                 async with Channel(self.target, settings=self._channel_settings(), **self._options) as channel:
                     channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
-                    end = await self._one_stream(channel)
+                    end = await self._run_streams(channel)
                     scope.cancel()  # a peer that does not read must not delay the next connection
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
-                end = contained(error, self._name, _log), False
+                end = StreamEnd(contained(error, self._name, _log))
         return end
+
+    async def _run_streams(self, channel: Channel) -> StreamEnd:
+        if self._credentials.vary:
+            try:
+                with anyio.fail_after(self.settings.connect_timeout):
+                    self._first_credential = await self._next_credential()
+            except TimeoutError:
+                return StreamEnd(ConnectError(f"no link to {self._name}: the credentials provider has not returned"))
+            except RpcError as error:
+                return self._refused(error)
+        streams = LinkStreams(
+            self._name,
+            self._in_flight,
+            self._admission,
+            self._handshake,
+            self._work,
+            credentials=self._credentials,
+            max_message=self.settings.max_message,
+            connect=partial(self._one_stream, channel),
+            settle=self._settle,
+            fail_unsent=self._fail_unsent,
+        )
+        return await streams.run(self._first_credential, self._note_open)
+
+    async def _next_credential(self) -> Credential:
+        """Return a waiting caller's credential for the first stream, since the link's own task may have none.
+
+        The callers take turns, so that one whose credential is rejected does not keep the others from connecting.
+        """
+        waiting = list(dict.fromkeys(each.credential for each in self._in_flight.waiting() if each.credential))
+        return waiting[next(self._turns) % len(waiting)] if waiting else await self._credentials.fetch()
+
+    def _note_open(self) -> None:
+        self._open = True
+        self.connections += 1
 
     def _channel_settings(self) -> ChannelSettings:
         """Return settings under which an actor that holds its node's event loop keeps its callers' whole timeout."""
@@ -523,33 +310,29 @@ class Link(Openable):
         assert isinstance(settings.keepalive, PacedKeepalive)
         return replace(settings, keepalive=replace(settings.keepalive, awaited_until=self._in_flight.latest_deadline))
 
-    async def _one_stream(self, channel: Channel) -> tuple[OrbitError, bool]:
+    async def _one_stream(self, channel: Channel, carry: Carry) -> StreamEnd:
         timeout = self.settings.connect_timeout
         try:
             async with ConnectionServiceStub(channel).open_stream() as stream:
-                with anyio.move_on_after(timeout):
-                    await self._handshake.greet(stream)
-                    self._open = True
-                if not self._open:
-                    return ConnectError(f"the handshake with {self._name} timed out after {timeout:g} s"), False
+                with anyio.move_on_after(timeout) as greeting:
+                    node = await self._handshake.greet(stream)
+                if greeting.cancelled_caught:
+                    return StreamEnd(ConnectError(f"the handshake with {self._name} timed out after {timeout:g} s"))
                 if not self._is_certain(stream.peer):
                     assert stream.peer is not None
                     mismatch = f"the certificate of {stream.peer} does not identify {self.peer}"
-                    return ConnectError(mismatch + presented(self._security, stream.peer)), False
-                self.connections += 1
-                reason = await self._stream_loops.carry(stream)
-                trailers = stream.trailing_metadata
-                self._peer_stays = trailers is not None and STAYS in trailers
-                is_drained = trailers is not None and trailers.get(DRAINED) == "drained"
-                if is_drained and isinstance(reason, RpcError):  # without a handshake, a drain may end with an error
-                    reason = ConnectionLost(f"{self._name} ended the stream")
-                return reason, is_drained
+                    return StreamEnd(ConnectError(mismatch + presented(self._security, stream.peer)))
+                return await carry(stream, node)
         except ConnectError as error:
-            return error, False
+            return StreamEnd(error)
         except OrbitError as error:
-            if isinstance(error, RpcError):
-                self._rejection = error.status
-            return ConnectError(f"no link to {self._name}: {error}"), False
+            return self._refused(error)
+        except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
+            return StreamEnd(contained(error, self._name, _log))
+
+    def _refused(self, error: OrbitError) -> StreamEnd:
+        rejected = error if isinstance(error, RpcError) else None
+        return StreamEnd(ConnectError(f"no link to {self._name}: {error}"), rejection=rejected)
 
     def _is_certain(self, server: Peer | None) -> bool:
         security, peer = self._security, self.peer
@@ -626,9 +409,7 @@ class Link(Openable):
     def _finish(self, pending: AwaitedInvocation) -> None:
         """Release a started request after its response, its timeout or the cancellation of its caller."""
         self._timers.cancel(pending.timer)
-        queued = self._in_flight.withdraw(pending.message.message_id)
-        if self._in_flight.forsaken:
-            self._work.set()
+        queued = self._withdraw(pending)
         # A request that never left this node is safe to retry, and its timeout reports why it was not sent.
         if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
             pending.reached = False
@@ -640,6 +421,13 @@ class Link(Openable):
         if self._admission.waiting:
             self._admission.waiting.pop(pending, None)
             self._admission.advance()
+
+    def _withdraw(self, pending: PendingInvocation) -> bool:
+        """Remove a request if it is still there, and return whether it was never sent."""
+        queued = self._in_flight.withdraw(pending.message.message_id)
+        if self._in_flight.forsaken or (pending.credential and self._in_flight.queued):  # others may be held behind it
+            self._work.set()
+        return queued
 
     def relay(
         self,
@@ -688,9 +476,7 @@ class Link(Openable):
             self._relayed[pending.client] -= 1
             if not self._relayed[pending.client]:
                 del self._relayed[pending.client]
-        self._in_flight.withdraw(pending.message.message_id)
-        if self._in_flight.forsaken:
-            self._work.set()
+        self._withdraw(pending)
         if pending.timer is not None:
             self._timers.cancel(pending.timer)
 
@@ -743,7 +529,7 @@ class NodeLink(Link):
         """Send a request as the current attempt of ``place``. Never blocks. :meth:`finish` must follow."""
         assert place.line is not None
         pending = self._request(content, until, target, place.line.attempts, lease, idempotent=idempotent)
-        pending.place, pending.token = place, place.token
+        pending.place, pending.credential = place, place.credential
         place.pending = pending
         self._start(pending)
 
@@ -769,9 +555,9 @@ class NodeLink(Link):
         has_credentials = self._options["interceptors"] or self.settings.channel.authenticate is not None
         return self._rejection is Status.UNAUTHENTICATED and not (has_credentials or self.connections)
 
-    def has_rejected(self, token: str) -> bool:
-        """Return whether the peer has refused to open the latest stream with this bearer token."""
-        return self._rejection is Status.UNAUTHENTICATED and token == self._tokens.of_stream
+    def has_rejected(self, credential: Credential) -> bool:
+        """Return whether the peer has refused the latest connection's first stream, which had this credential."""
+        return self._rejection is Status.UNAUTHENTICATED and credential == self._first_credential
 
     def retire_failed(self) -> None:
         """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""
@@ -781,9 +567,9 @@ class NodeLink(Link):
         super()._fail_unsent(reason)
         self._admission.reject(reason)
 
-    def _settle(self, reason: OrbitError, *, drained: bool) -> None:
+    def _settle(self, end: StreamEnd, numbers: Collection[int] | None = None) -> None:
         before = len(self._in_flight)
-        super()._settle(reason, drained=drained)
+        super()._settle(end, numbers)
         # A draining peer may have rejected requests before it ended the stream.
-        if drained or len(self._in_flight) < before:
-            self._fail_unsent(ConnectionLost(f"the stream to {self._name} ended: {reason}"))
+        if end.is_drained or len(self._in_flight) < before:
+            self._fail_unsent(ConnectionLost(f"the stream to {self._name} ended: {end.reason}"))

@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from orbit_net._rpc.call_variables import CallVariables
     from orbit_net._rpc.transport.timers import Timer
     from orbit_net._transports.streams.call_order import Place, Route
+    from orbit_net._transports.streams.caller_credentials import Credential
     from orbit_net._transports.streams.chain import WaitChain
+    from orbit_net._transports.streams.link_streams import LinkStream
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.errors import OrbitError
     from orbit_net.model import Content, Message, NodeId
@@ -62,10 +64,26 @@ class PendingInvocation:
     """A request on a link. Its first outcome is final, and later ones are ignored.
 
     ``until`` is its deadline on the event loop's clock. ``lease`` is the target's lease as the sender knows it, or 0.
-    ``client`` is the host of the calling client, or None for a node. ``token`` is the caller's bearer token, or empty.
+    ``client`` is the host of the calling client, or None for a node. ``credential`` is the caller's, or empty.
+    ``actor`` is the hash of its actor, if the link needs that. ``stream`` is set once it is sent.
     """
 
-    __slots__ = ("client", "idempotent", "lease", "message", "over", "repeated", "size", "submitted", "token", "until")
+    __slots__ = (
+        "actor",
+        "client",
+        "credential",
+        "idempotent",
+        "lease",
+        "message",
+        "over",
+        "repeated",
+        "size",
+        "stream",
+        "submitted",
+        "until",
+    )
+
+    stream: LinkStream
 
     def __init__(self, message: Message, *, idempotent: bool, until: float) -> None:
         self.message = message
@@ -73,7 +91,8 @@ class PendingInvocation:
         self.until = until
         self.lease = 0
         self.client: str | None = None
-        self.token = ""
+        self.credential: Credential = ()
+        self.actor: int | None = None
         self.size = size_of(message.content)
         self.over = False
         self.submitted = False

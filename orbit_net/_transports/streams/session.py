@@ -17,7 +17,7 @@ from orbit_net._transports.common.auth.member_gate import RECHECK_AFTER, check_c
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net._transports.streams.backlog import Backlog
 from orbit_net._transports.streams.failure import refusal
-from orbit_net._transports.streams.grants import Grants
+from orbit_net._transports.streams.grant import Grant
 from orbit_net._transports.streams.handshake import HANDSHAKE_ID
 from orbit_net._transports.streams.inbound_request import Received
 from orbit_net._transports.streams.inbox import LONG_PAUSE, Inbox
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._base.log.rate_limit import LogRateLimiter
-    from orbit_net._rpc.call_variables import CallVariables
     from orbit_net._transports.streams.memory_quota import Allowance, Budget
     from orbit_net.model import Content, NodeId
     from orbit_net.net import Peer
@@ -252,7 +251,7 @@ class Session:
         self._receive = receive
         self._call_variables = capture()
         authenticated = current_authentication()
-        self._grants = None if authenticated is None else Grants(authenticated)
+        self._grant = None if authenticated is None else Grant(authenticated)
         self._peer = StreamPeer(stream, gate, budget, routes=routes)
         self._limit = limit
         self._max_message = max_message
@@ -340,16 +339,13 @@ class Session:
             self._reading.cancel()
 
     async def _read(self) -> None:
-        backlog, grants = self._backlog, self._grants
+        backlog, grant = self._backlog, self._grant
         async for message in self._stream:
             self._unanswered += 1
-            token, message.bearer_token = message.bearer_token, ""  # the application must not see it
-            if grants is None or not _is_invocation(message):
-                self._take(message, self._call_variables)
-            elif (grant := grants.find(token)) is not None:
-                grant.context.run(self._take, message, grant.call_variables)
+            if grant is None or self._now() < grant.expires or not _is_invocation(message):
+                self._take(message)
             else:
-                await self._verify_and_take(message, grants, token)
+                await self._verify_and_take(message, grant)
             del message  # do not keep it alive while waiting for the next one
             # Unread messages hold the stream's flow-control window, so the queue builds up at the peer.
             while self._unanswered >= self._limit or backlog.is_full or (not self.introduced and self._peer.is_greedy):
@@ -363,21 +359,22 @@ class Session:
                     inbox.resume()
         self._is_half_closed = True
 
-    async def _verify_and_take(self, message: WireMessage | MessageProto, grants: Grants, token: str) -> None:
-        """Take an invocation once its token is verified. Reading waits for that, which keeps the order."""
+    async def _verify_and_take(self, message: WireMessage | MessageProto, grant: Grant) -> None:
+        """Take an invocation once the token is verified again. Reading waits for that, which keeps the order."""
         inbox = self._open_inbox()
         arrival = inbox.arrival_of_last(self._now())
         inbox.pause()
         try:
-            grant = await grants.verify(token)
+            await grant.renew()
         except GRPCError as error:
             reason = f"the invocation was not run: {error.status.name}: {error.message}"
-            self._take(message, None, objection=refusal(reason))
+            self._take(message, objection=refusal(reason))
         except anyio.get_cancelled_exc_class():  # a drain has stopped the reading, and waits for a response
-            self._take(message, None, objection=self._shutting_down())
+            self._take(message, objection=self._shutting_down())
             raise
         else:
-            grant.context.run(self._take, message, grant.call_variables, arrival=arrival)
+            self._call_variables = capture()
+            self._take(message, arrival=arrival)
         finally:
             inbox.resume()
 
@@ -403,7 +400,6 @@ class Session:
     def _take(
         self,
         wire: WireMessage | MessageProto,
-        call_variables: CallVariables,
         *,
         objection: Failure | InvocationFailure | None = None,
         arrival: float | None = None,
@@ -416,7 +412,7 @@ class Session:
         if introduces:
             self.introduced = True
         received = Received(self, wire.message_id, wire.attempts)
-        received.call_variables = call_variables
+        received.call_variables = self._call_variables
         try:
             message = opened(wire)
         except DecodeError as error:

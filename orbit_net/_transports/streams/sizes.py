@@ -42,7 +42,7 @@ def check_request(message: WireMessage, limit: int) -> None:
     if not isinstance(content, Invocation):
         return
     characters = len(content.arguments) + len(content.method) + len(content.reference.addressable_type)
-    characters += len(message.bearer_token) + (1 + len(content.callers)) * 2 * MAX_KEY
+    characters += (1 + len(content.callers)) * 2 * MAX_KEY
     if isinstance(content, DurableInvocation):
         characters += len(content.header)
     if characters * WIDEST > limit and (size := len(message.SerializeToString())) > limit + ENVELOPE:

@@ -29,18 +29,7 @@ class WireMessage:
     It encodes and decodes itself once :func:`writer_for` has made it a stream's message type.
     """
 
-    __slots__ = (
-        "attempts",
-        "bearer_token",
-        "client",
-        "content",
-        "lease",
-        "message_id",
-        "source",
-        "target",
-        "timeout_ms",
-        "withdrawn",
-    )
+    __slots__ = ("attempts", "client", "content", "lease", "message_id", "source", "target", "timeout_ms", "withdrawn")
 
     def __init__(
         self,
@@ -52,7 +41,6 @@ class WireMessage:
         timeout_ms: int = 0,
         lease: int = 0,
         client: str = "",
-        bearer_token: str = "",
         *,
         withdrawn: bool = False,
     ) -> None:
@@ -64,7 +52,6 @@ class WireMessage:
         self.timeout_ms = timeout_ms
         self.lease = lease
         self.client = client
-        self.bearer_token = bearer_token
         self.withdrawn = withdrawn
 
     @classmethod
@@ -78,7 +65,7 @@ class WireMessage:
         if proto.withdrawn:
             return cls.withdrawal(proto.message_id)
         read = MessageConverter.from_proto(proto)
-        also = proto.timeout_ms, proto.lease, proto.client, proto.bearer_token
+        also = proto.timeout_ms, proto.lease, proto.client
         return cls(read.message_id, read.content, read.source, read.target, read.attempts, *also)
 
     def to_proto(self) -> MessageProto:
@@ -88,7 +75,6 @@ class WireMessage:
         message = Message(self.message_id, self.content, self.source, self.target, self.attempts)
         proto = MessageConverter.to_proto(message)
         proto.timeout_ms, proto.lease, proto.client = self.timeout_ms, self.lease, self.client
-        proto.bearer_token = self.bearer_token
         return proto
 
     @classmethod
@@ -120,7 +106,6 @@ class WireMessage:
             self.timeout_ms,
             self.lease,
             self.client,
-            self.bearer_token,
         )
         return _CODEC.encode(self.to_proto(), MessageProto) if data is None else data
 

@@ -5,13 +5,15 @@ import os
 from collections import Counter
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 
 import anyio
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._transports.streams.link import InFlight, Link
+from orbit_net._transports.streams.link import Link
+from orbit_net._transports.streams.link_queues import InFlight
 from orbit_net._transports.streams.pending_invocation import AwaitedInvocation
 from orbit_net.actors import LinkSettings
 from orbit_net.errors import ConfigurationError, ConnectError, ConnectionLost, OrbitTimeout
@@ -288,10 +290,17 @@ class Asked:
         self.message = Message(number, INVOCATION)
         self.idempotent = idempotent
         self.over = False
+        self.actor = None
         self.size = size
 
     def again(self):
         self.message = replace(self.message, attempts=self.message.attempts + 1)
+
+
+def take(requests):
+    """Mark the first queued request as sent, if there is one."""
+    for first in list(requests.waiting())[:1]:
+        requests.take(first, SimpleNamespace(unanswered={}))
 
 
 def numbers(questions):
@@ -304,9 +313,9 @@ def test_lost_connection_requeues_idempotent_requests_and_fails_the_others():
     for number in range(6):
         pending.add(Asked(number, idempotent=number % 2 == 0))
     for _ in range(4):
-        pending.take()
+        take(pending)
     assert numbers(pending.lost()) == [1, 3]
-    assert [(q.message.message_id, q.message.attempts) for q in iter(pending.take, None)] == [
+    assert [(q.message.message_id, q.message.attempts) for q in pending.waiting()] == [
         (0, 1),
         (2, 1),
         (4, 0),
@@ -320,7 +329,7 @@ def test_queued_request_is_marked_unsent_when_the_connection_fails():
     for question in (sent, queued):
         question.submitted = True
         pending.add(question)
-    pending.take()
+    take(pending)
     assert pending.unsent() == [queued]
     assert (sent.submitted, queued.submitted) == (True, False)
 
@@ -329,9 +338,9 @@ def test_idempotent_request_fails_after_max_attempts():
     pending = InFlight(10, 10, 3)
     pending.add(Asked(1, idempotent=True))
     for _ in range(2):
-        pending.take()
+        take(pending)
         assert pending.lost() == []
-    pending.take()
+    take(pending)
     assert numbers(pending.lost()) == [1]
     assert len(pending) == 0
 
@@ -341,7 +350,7 @@ def test_peer_connection_limits_both_request_count_and_queued_bytes():
     assert pending.has_room(100)
     pending.add(Asked(1, size=100))
     assert not pending.has_room(1)
-    pending.take()
+    take(pending)
     assert pending.has_room(1)
     pending.add(Asked(2, size=1))
     assert not pending.has_room(10)
@@ -367,7 +376,7 @@ def test_every_in_flight_request_completes_exactly_once(steps, data):
             alive[number] = Asked(number, idempotent=step == "add!", size=number)
             pending.add(alive[number])
         elif step == "take":
-            pending.take()
+            take(pending)
         elif step in ("answer", "withdraw") and alive:
             chosen = data.draw(st.sampled_from(sorted(alive)))
             if step == "withdraw":

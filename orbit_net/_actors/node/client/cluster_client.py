@@ -27,6 +27,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
 from orbit_net._transports.common.directory.static import StaticNodeResolver
+from orbit_net._transports.streams.caller_credentials import CallerCredentials
 from orbit_net._transports.streams.fault import Fault
 from orbit_net._transports.streams.link import NodeLink
 from orbit_net.errors import ConfigurationError, OrbitError, OrbitTimeout, RpcError
@@ -77,8 +78,9 @@ class _GatewayInvoker(Invoker):
     It also avoids a node that has just rejected an invocation because it is not in the actor directory.
     """
 
-    def use(self, gateways: Sequence[NodeLink], tasks: TaskOwner) -> None:
+    def use(self, gateways: Sequence[NodeLink], credentials: CallerCredentials, tasks: TaskOwner) -> None:
         self._gateways = gateways
+        self._credentials = credentials
         self._tasks = tasks
         self._responding: dict[NodeLink, NodeId] = {}
         self._silent: dict[NodeLink, float] = {}
@@ -188,6 +190,7 @@ class _ClientNode(ActorNode):
     def __init__(self, targets: Sequence[str], *, security: ClusterSecurity | None, **options: Any) -> None:
         super().__init__(NodeId(token_hex(8), "client"), StaticNodeResolver([]), security=security, **options)
         channels = self._links.channels
+        credentials = CallerCredentials(channels.interceptors, lambda: [channels.authority(one) for one in targets])
         gateways = [
             NodeLink(
                 self.node_id,
@@ -195,7 +198,7 @@ class _ClientNode(ActorNode):
                 target,
                 settings=self.settings,
                 tls=channels.credentials(target),
-                interceptors=channels.interceptors,
+                interceptors=credentials,
                 connector=channels.connector(target),
                 timers=self._links.timers,
             )
@@ -210,7 +213,7 @@ class _ClientNode(ActorNode):
             self._router.deliver_local,
             self._deadlocks,
         )
-        invoker.use(gateways, self._tasks)
+        invoker.use(gateways, credentials, self._tasks)
         self._gateways = invoker
 
     async def list_ids(self, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
@@ -304,15 +307,15 @@ def connect(
     A node that has not joined the cluster rejects an invocation without executing it, and the client tries another.
 
     If all nodes demand a token and the client has no credentials, invocations raise :class:`RpcError` with
-    UNAUTHENTICATED, which is also an :class:`OrbitTimeout`. A token that cannot open the stream is retried until the
-    timeout, because it may be in rotation. One that is rejected on an open stream raises :class:`InvocationFailed`.
+    UNAUTHENTICATED, which is also an :class:`OrbitTimeout`. A token that cannot open the first stream is retried
+    until the timeout, because it may be in rotation. Later, a rejected one raises :class:`InvocationFailed`.
 
     Args:
         targets: The addresses of nodes, as a list or separated by commas.
         tls: TLS settings, with a client certificate if the nodes require one.
         security: Instead of ``tls``, to prove the cluster's shared secret too.
-        interceptors: Client interceptors for the stream to each node. The function of a ``BearerToken`` runs for each
-            invocation, in its caller's context.
+        interceptors: Client interceptors for the streams to each node. The function of a ``BearerToken`` or of
+            ``CallCredentials`` runs for each invocation, in its caller's context. Each credential gets its own stream.
         settings: Timeouts and limits. ``LinkSettings.timeout`` is the default limit of an invocation.
 
     Example::

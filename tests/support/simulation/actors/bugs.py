@@ -16,7 +16,8 @@ from orbit_net._actors.routing.handover import Handover
 from orbit_net._actors.routing.invocation_router import InvocationRouter
 from orbit_net._actors.routing.invoker import Invoker
 from orbit_net._transports.common.directory.incarnation import Incarnation
-from orbit_net._transports.streams.link import InFlight, Link
+from orbit_net._transports.streams.link import Link
+from orbit_net._transports.streams.link_queues import InFlight
 from orbit_net._transports.streams.pending_invocation import PendingInvocation
 from orbit_net._transports.streams.session import Session
 from support.mutation import Bug
