@@ -86,3 +86,28 @@ class Steps:
     cr_origin = property(attrgetter("work.cr_origin"))
     cr_running = property(attrgetter("work.cr_running"))
     cr_suspended = property(attrgetter("work.cr_suspended"))
+
+
+class Replaceable(Steps):
+    """Awaits ``work`` without callbacks, only so that a wrapper can take its place between two steps."""
+
+    __slots__ = ()
+
+    def __init__(self, work: Coroutine[Any, Any, None]) -> None:
+        self.work = work
+
+    def send(self, value: Any = None) -> Any:
+        """Resume the coroutine for one step."""
+        try:
+            return self.work.send(value)
+        finally:
+            del value
+
+    __next__ = send
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an exception inside the coroutine, and run it for one step."""
+        try:
+            return self.work.throw(*error)
+        finally:
+            del error

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._base.aio.steps import in_steps
+from orbit_net._base.aio.steps import Replaceable
 from orbit_net._base.aio.user_errors import task_scope
 from orbit_net._rpc.cancellation import Cancellation
 
@@ -41,7 +41,7 @@ class Callbacks:
             return
         outer, inner = task_scope.get(), self._new_scope()
         assert outer is not None
-        steps = in_steps(function(*args), int, int)
+        steps = Replaceable(function(*args))
         self._running[inner] = (self._current_task(), steps), outer
         has_returned = False
         try:

@@ -22,7 +22,6 @@ from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final
 
-import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
@@ -240,7 +239,7 @@ class OrbitConnectionService(ConnectionServiceBase):
             return
         timer = None
         if received.until < inf:
-            if anyio.current_time() >= received.until:
+            if received.session.now() >= received.until:
                 received.answer(_LATE)
                 return
             if not received.session.is_link:  # a link has its own timers
@@ -250,7 +249,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         report = None if audience is None else _start_report(audience, invocation, is_link=received.session.is_link)
         outcome = "failure"
         try:
-            check_needs_no_state(invocation)
+            if type(invocation) is not Invocation:  # hot path
+                check_needs_no_state(invocation)
             if invocation.wrapped:
                 invocation = unwrapped(invocation)
             value: object = self._invoke(InvocationConverter.to_proto(invocation))

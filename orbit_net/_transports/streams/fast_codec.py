@@ -83,7 +83,11 @@ def written_short(
         body = _field(_REQUEST, _invocation(content))
     elif isinstance(content, InvocationValue):
         value = content.value.encode()
-        body = _field(_RESPONSE, _field(_VALUE, value) if value else b"")
+        size = len(value)
+        if 0 < size < 126:  # hot path: both lengths take one byte
+            body = b"%c%c%c%c%b" % (_RESPONSE, size + 2, _VALUE, size, value)
+        else:
+            body = _field(_RESPONSE, _field(_VALUE, value) if value else b"")
     else:
         return None
     data = [b"\x08" + _varint(message_id) if message_id else b"", _route_fields(source, target), _field(_CONTENT, body)]
@@ -145,11 +149,14 @@ def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, i
     number, at, source, target = 0, 0, None, None
     if data[0] == _ID:
         number, at = _number(data, 1)
+    # Hot path: a length of one byte is read here, without a call of _span().
     if data[at] == _SOURCE:
-        begin, at = _span(data, at, _SOURCE)
+        size = data[at + 1]
+        begin, at = (at + 2, at + 2 + size) if size < 128 else _span(data, at, _SOURCE)
         source = _node(data[begin:at])
     if data[at] == _TARGET:
-        begin, at = _span(data, at, _TARGET)
+        size = data[at + 1]
+        begin, at = (at + 2, at + 2 + size) if size < 128 else _span(data, at, _TARGET)
         target = _target(data[begin:at])
     begin, at = _span(data, at, _CONTENT)
     content = _content(data, begin, at)
@@ -160,6 +167,7 @@ def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, i
             attempts, at = _number(data, at + 1)
         if data[at : at + 2] == _TIMEOUT:
             timeout, at = _number(data, at + 2)
+    if at < end:
         if data[at : at + 2] == _LEASE:
             lease, at = _number(data, at + 2)
         if data[at : at + 2] == _CLIENT:
@@ -171,7 +179,13 @@ def _message(data: bytes) -> tuple[int, Content, NodeId | None, Target | None, i
 
 
 def _content(data: bytes, at: int, end: int) -> Content:
-    if data[at] == _REQUEST:
+    tag, size = data[at], end - at - 2
+    if 2 < size < 128 and data[at + 1] == size:  # hot path: a short content, whose lengths take one byte
+        if tag == _REQUEST:
+            return _request(data, at + 2, end)
+        if tag == _RESPONSE and data[at + 2] == _VALUE and data[at + 3] == size - 2:
+            return InvocationValue(data[at + 4 : end].decode())
+    if tag == _REQUEST:
         begin, after = _span(data, at, _REQUEST)
         if after == end:
             return _request(data, begin, end)

@@ -409,7 +409,7 @@ class Link(Openable):
     def _finish(self, pending: AwaitedInvocation) -> None:
         """Release a started request after its response, its timeout or the cancellation of its caller."""
         self._timers.cancel(pending.timer)
-        queued = self._withdraw(pending)
+        queued = pending.content is None and self._withdraw(pending)  # a response has removed it already
         # A request that never left this node is safe to retry, and its timeout reports why it was not sent.
         if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
             pending.reached = False

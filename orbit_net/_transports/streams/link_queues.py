@@ -53,6 +53,12 @@ class InFlight:
         """Return a view of the requests that wait to be sent, in order."""
         return self._queue.values()
 
+    def first(self) -> PendingInvocation | None:
+        """Return the next request to send, if there is one."""
+        for number in self._queue:
+            return self._queue[number]
+        return None
+
     def latest_deadline(self) -> float:
         """Return the latest deadline of the requests in flight."""
         return max((pending.until for pending in self._flying.values()), default=-inf)
@@ -60,7 +66,10 @@ class InFlight:
     def has_room(self, size: int) -> bool:
         """Return whether a request of ``size`` bytes fits."""
         # A request above the byte limit is admitted to an empty queue, or it would wait for ever.
-        return len(self) < self._limit and (not self._queue or self.queued_size + size <= self._queue_limit)
+        queued = len(self._queue)
+        if queued + len(self._flying) >= self._limit:
+            return False
+        return not queued or self.queued_size + size <= self._queue_limit
 
     def add(self, pending: PendingInvocation) -> None:
         """Queue a request under its message ID."""
@@ -84,9 +93,8 @@ class InFlight:
 
     def withdraw(self, number: int) -> bool:
         """Remove an abandoned request, and return whether it was never sent."""
-        pending = self._queue.pop(number, None)
-        if pending is not None:
-            self.queued_size -= pending.size
+        if number in self._queue:
+            self.queued_size -= self._queue.pop(number).size
             return True
         if number in self._flying:
             pending = self.answered(number)

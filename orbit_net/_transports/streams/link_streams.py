@@ -198,7 +198,7 @@ class LinkStreams:
                     return ConnectionLost(f"{self._peer} has shut down")
                 if self._admission.waiting:
                     self._admission.advance()
-                if pending.credential and len(self._streams) > 1:  # a request may be held, or the stream be idle
+                if pending.credential and (in_flight.queued or len(self._streams) > 1):  # held requests, idle streams
                     self._work.set()
         except OrbitError as error:
             return error
@@ -246,6 +246,7 @@ class LinkStreams:
 
     async def _send(self) -> None:
         in_flight, vary = self._in_flight, self._credentials.vary
+        stream: LinkStream | None
         with self._sending:
             while self._streams:  # a cancellation does not stop a task that has been woken already
                 if in_flight.forsaken:
@@ -253,11 +254,13 @@ class LinkStreams:
                     if not self._handshake.unidentified:
                         await self._notify(stream, WireMessage.withdrawal(number))
                     continue
-                choice = self._choose() if vary else self._first()
-                if choice is None:
+                if vary:
+                    pending, stream = self._choose()
+                else:
+                    pending, stream = in_flight.first(), self._streams[()]
+                if pending is None or stream is None or not stream.is_open:
                     await self._send_no_request()
                     continue
-                pending, stream = choice
                 if vary and not pending.credential and isinstance(pending.message.content, Invocation):
                     await self._give_own_credential(pending)
                     continue
@@ -305,14 +308,7 @@ class LinkStreams:
             pending.undelivered(error)
             self._admission.advance()
 
-    def _first(self) -> tuple[PendingInvocation, LinkStream] | None:
-        """Return the next request and the only stream."""
-        stream = self._streams[()]
-        for pending in self._in_flight.waiting():
-            return (pending, stream) if stream.is_open else None
-        return None
-
-    def _choose(self) -> tuple[PendingInvocation, LinkStream] | None:
+    def _choose(self) -> tuple[PendingInvocation, LinkStream] | tuple[None, None]:
         """Return the first request that can be sent now, and its stream. Start to open the streams that others need."""
         held: set[int | None] = set()
         for pending in self._in_flight.waiting():
@@ -329,7 +325,7 @@ class LinkStreams:
             elif stream.is_open and (len(self._streams) == 1 or not credential or self._is_in_order(pending, stream)):
                 return pending, stream
             held.add(pending.actor)
-        return None
+        return None, None
 
     def _is_in_order(self, pending: PendingInvocation, stream: LinkStream) -> bool:
         """Return whether a request would overtake no invocation of its actor. If it would, ask for a barrier."""

@@ -11,7 +11,7 @@ from orbit_net._transports.streams.failure import refusal
 from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault, HopFailed, classify, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.reply_to import LOST, PLATFORM, TIMED_OUT
-from orbit_net._transports.streams.sizes import utf8_size
+from orbit_net._transports.streams.sizes import WIDEST, utf8_size
 from orbit_net._transports.streams.wire_message import WireMessage, opened
 from orbit_net.errors import ConfigurationError, ConnectionLost, DecodeError, OrbitTimeout, Overloaded
 from orbit_net.model import Failure, InfoRequest, Invocation, InvocationFailure, InvocationValue, StringKey
@@ -54,6 +54,8 @@ def oversize(content: Content, limit: int) -> ConfigurationError | None:
             return ConfigurationError(
                 f"the key of an actor has {len(key.key)} characters; at most {MAX_KEY} are allowed"
             )
+        if size + len(content.arguments) * WIDEST <= limit:
+            return None
         size += utf8_size(content.arguments)
     if size <= limit:
         return None

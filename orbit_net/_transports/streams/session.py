@@ -265,7 +265,9 @@ class Session:
         self._work = LoneSignal()
         self._room = LoneSignal()
         self._reading: anyio.CancelScope | None = None
-        self._now = current_backend().clock
+        self.now = current_backend().clock
+        self._reply_to: Unicast | None = None
+        """The target of the last response. Hot path: the codec's cache finds the same object without comparing it."""
         self._finishing = False
         self._ended = False
         self._is_half_closed = False
@@ -342,7 +344,7 @@ class Session:
         backlog, grant = self._backlog, self._grant
         async for message in self._stream:
             self._unanswered += 1
-            if grant is None or self._now() < grant.expires or not _is_invocation(message):
+            if grant is None or self.now() < grant.expires or not _is_invocation(message):
                 self._take(message)
             else:
                 await self._verify_and_take(message, grant)
@@ -362,7 +364,7 @@ class Session:
     async def _verify_and_take(self, message: WireMessage | MessageProto, grant: Grant) -> None:
         """Take an invocation once the token is verified again. Reading waits for that, which keeps the order."""
         inbox = self._open_inbox()
-        arrival = inbox.arrival_of_last(self._now())
+        arrival = inbox.arrival_of_last(self.now())
         inbox.pause()
         try:
             await grant.renew()
@@ -389,7 +391,7 @@ class Session:
     def _warn_of_pause(self) -> None:
         if self._pause_warnings is not None and not self._backlog.responses:
             _log.log(
-                self._pause_warnings.level(self._now()),
+                self._pause_warnings.level(self.now()),
                 "requests from %s are waiting: none of its %d running invocations has ended for %g s; "
                 "give the invoke callback a timeout, or raise max_in_flight or max_unanswered",
                 self._stream.peer,
@@ -440,7 +442,7 @@ class Session:
                 self.is_link = True
         if wire.timeout_ms > 0:
             if arrival is None:
-                arrival = self._now() if self._inbox is None else self._inbox.arrival_of_last(self._now())
+                arrival = self.now() if self._inbox is None else self._inbox.arrival_of_last(self.now())
             received.until = arrival + wire.timeout_ms / 1_000
         received.lease = wire.lease
         # A peer may reuse a message ID. Track both requests, so that both are released when the stream ends.
@@ -467,7 +469,11 @@ class Session:
         # An Orbit-RS client is anonymous and ignores ErrorProto, so it would wait until its timeout.
         elif isinstance(content, Failure) and not self.introduced:
             content = InvocationFailure(content.description, PLATFORM)
-        target = None if received.source is None else Unicast(received.source)
+        target = self._reply_to
+        if received.source is None:
+            target = None
+        elif target is None or target.target is not received.source:
+            target = self._reply_to = Unicast(received.source)
         answer = WireMessage(received.message_id, content, source or self._node_id, target, received.attempts)
         self._backlog.add(answer, is_admitted=is_admitted)
         self._work.set()
