@@ -5,9 +5,8 @@ FROM python:3.13-slim AS build
 WORKDIR /source
 COPY constraints.txt pyproject.toml README.md LICENSE ./
 COPY orbit_net ./orbit_net
-# The extras prometheus and cli, without the compiler of .proto files, which a node does not need.
 RUN python -m venv --without-pip /opt/orbit-net \
-    && pip --python /opt/orbit-net/bin/python install --no-cache-dir -c constraints.txt . prometheus-client rich typer
+    && pip --python /opt/orbit-net/bin/python install --no-cache-dir -c constraints.txt '.[cli,prometheus]'
 
 FROM python:3.13-slim
 COPY --from=build /opt/orbit-net /opt/orbit-net

@@ -86,12 +86,12 @@ def test_dockerfile_copies_existing_files_and_installs_pinned_packages():
     assert is_sent(Path("orbit_net/_tools/cli/rpc/health.py"))
     assert not any(is_sent(Path(name)) for name in (".git", "tests/conftest.py", "orbit_net/cli/__pycache__/a.pyc"))
 
-    [installed] = re.findall(r"pip .* install .* \. (.*)", "\n".join(text for _, text in instructions()))
+    [installed] = re.findall(r"pip .* install .* '\.\[(.*)\]'", "\n".join(text for _, text in instructions()))
+    assert installed == "cli,prometheus"  # all of cli: the manual runs orbit-net invoke in a pod, which needs protobuf
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
-    wanted = [re.match(r"[\w-]+", text)[0] for text in extras["cli"] + extras["prometheus"]]
-    assert sorted(installed.split()) == sorted({*wanted} - {"orbit-net"})
-    pinned = re.findall(r"^([\w-]+)==", (ROOT / "constraints.txt").read_text("utf-8"), re.MULTILINE)
-    assert {*installed.split()} <= {*pinned}
+    wanted = {re.match(r"[\w.-]+", text)[0] for name in ("cli", "compiler", "prometheus") for text in extras[name]}
+    pinned = re.findall(r"^([\w.-]+)==", (ROOT / "constraints.txt").read_text("utf-8"), re.MULTILINE)
+    assert {name.replace(".", "-") for name in wanted} - {"orbit-net"} <= {name.replace(".", "-") for name in pinned}
 
 
 @pytest.mark.slow
@@ -267,3 +267,20 @@ def test_pods_run_as_the_non_root_user_of_the_image(pod):
     [user], security = of_image("USER"), pod["securityContext"]
     assert user == f"{security['runAsUser']}:{security['runAsGroup']}" == f"{security['fsGroup']}:{security['fsGroup']}"
     assert int(user.partition(":")[0]) > 0
+
+
+# --- the examples, each container in a network namespace ---------------------------------------------
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("example", ["docker", "kubernetes", "embedded"])
+def test_example_runs_with_its_own_addresses_and_serves_other_hosts(example, tmp_path):
+    pytest.importorskip("yaml")
+    can_isolate = sys.platform == "linux" and shutil.which("ip") and Path("/dev/net/tun").exists()
+    if not can_isolate or subprocess.run(["unshare", "--net", "--mount", "true"], check=False).returncode:
+        pytest.skip("needs root, iproute2 and network namespaces")
+    path = os.pathsep.join(str(ROOT / folder) for folder in ("", "tests", "scripts"))
+    # In a PID namespace, so that no node outlives the test.
+    command = ["unshare", "--pid", "--kill-child", "--mount-proc", sys.executable, "-m", "support.pods"]
+    subprocess.run([*command, example, tmp_path], env={**os.environ, "PYTHONPATH": path}, check=True, timeout=240)
