@@ -40,8 +40,9 @@ from orbit_net._transports.raft.core.messages import (
 if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import Applied
     from orbit_net._transports.raft.consensus import RaftConsensus
+    from orbit_net._transports.raft.key_value.client import ReplicatedKeyValue
     from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict
-    from orbit_net._transports.raft.key_value.store import KeyValueStore, ReplicatedKeyValue
+    from orbit_net._transports.raft.key_value.store import KeyValueStore
     from orbit_net._transports.raft.member.member import RaftMember
     from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
     from orbit_net._transports.raft.service import RaftService, start_raft_server
@@ -57,7 +58,8 @@ else:
             "orbit_net._transports.raft.key_value.copy_on_write": ["CopyOnWriteDict"],
             "orbit_net._transports.raft.member.member": ["RaftMember"],
             "orbit_net._transports.raft.sending.grpc_transport": ["GrpcRaftTransport"],
-            "orbit_net._transports.raft.key_value.store": ["KeyValueStore", "ReplicatedKeyValue"],
+            "orbit_net._transports.raft.key_value.client": ["ReplicatedKeyValue"],
+            "orbit_net._transports.raft.key_value.store": ["KeyValueStore"],
             "orbit_net._transports.raft.service": ["RaftService", "start_raft_server"],
             "orbit_net._transports.raft.state_machine": ["IncrementalStateMachine", "RaftEventHandler", "StateMachine"],
             "orbit_net._transports.raft.storage.disk": ["DurableStorage"],

@@ -57,7 +57,7 @@ from orbit_net._transports.raft.state_machine import (
     companion_of_apply,
     is_incremental,
 )
-from orbit_net._transports.raft.storage.contract import directory_of, persist
+from orbit_net._transports.raft.storage.contract import conflict_of, directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
@@ -205,6 +205,7 @@ class RaftNode:
         witnesses: For a node that lists no other voter: the peers that the caller queries before this node may found
             a group. Set it before the start, and clear ``core.bootstrap.is_held`` once they have all responded.
         leader_listeners: Called when the leader may have changed. They must not block or raise.
+        turn_listeners: Called after each turn of the driver and when it stops, under the same rules. Keyed by owner.
         replies: Routes responses to the incoming calls that carried the requests.
         system: The group's own state. On the leader, ``evaluator`` turns requests for it into entries.
         support: Which members can apply those entries.
@@ -247,6 +248,7 @@ class RaftNode:
         self.witnesses: Collection[NodeId] | None = None
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self.leader_listeners = self._notifications.listeners
+        self.turn_listeners: dict[object, Callable[[], None]] = {}
         self._check_known: Callable[[UserCommand], None] | None = companion_of_apply(state_machine, "_check_known")
         self._lacks_machine = state_machine is None
         self._first = readable(Membership.of(map(str, cluster_nodes)))
@@ -341,8 +343,7 @@ class RaftNode:
             random=self._random,
             objection=objection,
         )
-        read_conflict: Callable[[], Conflict | None] = getattr(storage, "_read_conflict", lambda: None)
-        (core, data), conflict = await self._in_storage(lambda: (load(), read_conflict()))
+        (core, data), conflict = await self._in_storage(lambda: (load(), conflict_of(storage)))
         if conflict is not None:
             check_not_skipped(conflict)
         if data is not None:
@@ -803,6 +804,8 @@ class RaftNode:
             self._forwarder.poll()
         if self._member_check is not None and not driver.stopped and self._member_check.run_if_due():
             self._member_check = None
+        for listener in self.turn_listeners.values():
+            listener()
         if self._conditions.waiting:
             try:
                 driver.check_running()

@@ -8,11 +8,10 @@ from grpclib.exceptions import GRPCError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._actors.keyspace.core import mvcc as blocks
 from orbit_net._actors.keyspace.core.commands import decode_request, encode_request
-from orbit_net._actors.keyspace.core.mvcc import SortedKeys
 from orbit_net._actors.keyspace.core.request_checks import check_txn
 from orbit_net._transports.raft.commands import HeartBeat, UserCommand, decode_command, encode_command
+from orbit_net._transports.raft.key_value import sorted_keys
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import (
@@ -34,8 +33,8 @@ KEY = st.binary(min_size=1, max_size=2)
 @given(keys=st.lists(KEY, max_size=60), gone=st.sets(st.integers(0, 59)), start=KEY, end=st.none() | KEY)
 def test_sorted_keys_behave_like_a_sorted_set_across_blocks(keys, gone, start, end):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(blocks, "_BLOCK_SIZE", 3)
-        ours, model = SortedKeys(), set()
+        patch.setattr(sorted_keys, "_BLOCK_SIZE", 3)
+        ours, model = sorted_keys.SortedKeys(b""), set()
         for key in keys:
             if key not in model:
                 ours.add(key)

@@ -11,7 +11,7 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._transports.raft.commands import decode_command
-from orbit_net._transports.raft.key_value import store as keyvalue
+from orbit_net._transports.raft.key_value import client as keyvalue
 from orbit_net.errors import EncodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
@@ -157,7 +157,7 @@ class Catalogue(ReplicatedKeyValue):
 
 async def test_slow_copies_for_many_readers_let_other_tasks_run_between_them(monkeypatch):
     readers, copies, seen = 50, 0, set()
-    detached, now = keyvalue._detached, stopwatch.now
+    detached, now = keyvalue.detached, stopwatch.now
 
     def slowly(value):
         nonlocal copies
@@ -172,7 +172,7 @@ async def test_slow_copies_for_many_readers_let_other_tasks_run_between_them(mon
         catalogue = Catalogue(node, store)
         await catalogue.put("prices", {"tea": [3]})
         with monkeypatch.context() as patch:
-            patch.setattr(keyvalue, "_detached", slowly)
+            patch.setattr(keyvalue, "detached", slowly)
             patch.setattr(stopwatch, "now", lambda: now() + 0.05 * copies)
             async with anyio.create_task_group() as tasks:
                 for _ in range(readers):

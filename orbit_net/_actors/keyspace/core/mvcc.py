@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_right
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, cast
 
@@ -12,6 +12,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._actors.keyspace.core.changes import CompactChanges, keys_of
 from orbit_net._actors.keyspace.core.errors import COMPACTED, FUTURE_REVISION
 from orbit_net._transports.raft.key_value.copy_on_write import ShardedDict
+from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
@@ -23,8 +24,6 @@ STEP: Final = 1_000
 _SWEPT: Final = 100
 """Revisions that one :meth:`MvccStore.sweep` frees: more than a command adds, but few enough to be quick."""
 _revision_of: Final = attrgetter("mod_revision")
-_BLOCK_SIZE: Final = 1_000
-"""Maximum keys per block. It balances the cost of an insertion against the number of blocks."""
 
 
 class MvccStore:
@@ -48,8 +47,8 @@ class MvccStore:
         """Whether a command is in progress: its changes are incomplete, or observers have not seen all of them."""
         self.keys: ShardedDict[bytes, list[KeyValue]] = ShardedDict()
         """The versions of each key, the oldest first. The keys of a large deletion share a tombstone without a key."""
-        self._live = SortedKeys()
-        self._dead = SortedKeys()
+        self._live = SortedKeys(b"")
+        self._dead = SortedKeys(b"")
         """Deleted keys that still exist at a readable revision."""
         self._sizes: dict[int, int] = {}  # bytes of the keys and values in ``changes``
         self._open_size = 0
@@ -230,70 +229,3 @@ class MvccStore:
 
     def __repr__(self) -> str:
         return f"<MvccStore at {self.revision}, readable from {max(self.compacted, 1)}>"
-
-
-class SortedKeys:
-    """A sorted set of keys, stored as a list of sorted blocks. Operations take microseconds with millions of keys.
-
-    A range's ``end`` is exclusive, and None means no upper bound.
-    """
-
-    __slots__ = ("_blocks", "_firsts")
-
-    def __init__(self) -> None:
-        self._blocks: list[list[bytes]] = [[]]
-        self._firsts = [b""]
-        """The lower bound of each block."""
-
-    def add(self, key: bytes) -> None:
-        """Add a key that is not in the set."""
-        block_index = bisect_right(self._firsts, key) - 1
-        block = self._blocks[block_index]
-        insort(block, key)
-        if len(block) > _BLOCK_SIZE:
-            half = _BLOCK_SIZE // 2
-            self._blocks.insert(block_index + 1, block[half:])
-            self._firsts.insert(block_index + 1, block[half])
-            del block[half:]
-
-    def remove(self, key: bytes) -> None:
-        """Remove a key that is in the set."""
-        block_index, index = self._find(key)
-        block = self._blocks[block_index]
-        del block[index]
-        if not block and block_index:
-            del self._blocks[block_index], self._firsts[block_index]
-
-    def count(self, start: bytes, end: bytes | None) -> int:
-        """Return how many keys a range has."""
-        if end is not None and end <= start:
-            return 0
-        blocks = self._blocks
-        first, low = self._find(start)
-        last, high = (len(blocks) - 1, len(blocks[-1])) if end is None else self._find(end)
-        return sum(len(blocks[block_index]) for block_index in range(first, last)) - low + high
-
-    def between(self, start: bytes, end: bytes | None, limit: int | None = None) -> list[bytes]:
-        """Return the keys of a range, at most ``limit`` of them."""
-        keys: list[bytes] = []
-        if end is not None and end <= start:
-            return keys
-        block_index, low = self._find(start)
-        while block_index < len(self._blocks) and (limit is None or len(keys) < limit):
-            block = self._blocks[block_index]
-            high = len(block) if end is None else bisect_left(block, end)
-            keys += block[low:high] if limit is None else block[low : min(high, low + limit - len(keys))]
-            if high < len(block):
-                break
-            block_index, low = block_index + 1, 0
-        return keys
-
-    def _find(self, key: bytes) -> tuple[int, int]:
-        block_index = bisect_right(self._firsts, key) - 1
-        return block_index, bisect_left(self._blocks[block_index], key)
-
-    def __len__(self) -> int:
-        return sum(map(len, self._blocks))
-
-    def __repr__(self) -> str:
-        return f"<SortedKeys, {len(self)} in {len(self._blocks)} blocks>"

@@ -1,1 +1,1 @@
-"""The built-in key-value state machine with its client, and the dict that it freezes for snapshots."""
+"""The built-in key-value state machine, the dict that it freezes for snapshots, and its client, watches and locks."""

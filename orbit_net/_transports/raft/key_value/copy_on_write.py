@@ -17,7 +17,7 @@ V = TypeVar("V")
 _PARTS: Final = 4_096
 """With a million keys, a shard is copied in microseconds and serialised in about a millisecond."""
 _IMMUTABLE: Final = frozenset((str, bytes, int, float, bool, type(None)))
-_LOCAL: Final = ("_key_order", "_view_lock", "_view_parts")
+_LOCAL: Final = ("_key_order", "_touched", "_view_lock", "_view_parts")
 """The attributes that a pickle or a copy leaves out."""
 
 
@@ -47,17 +47,22 @@ class _Uncopied:
 class ShardedDict(MutableMapping[K, V], Generic[K, V]):
     """The shards of a :class:`CopyOnWriteDict`. On its own, it shares its values with its frozen views."""
 
-    __slots__ = ("_frozen", "_key_order", "_parts")
+    __slots__ = ("_frozen", "_key_order", "_parts", "_touched")
 
     def __init__(self) -> None:
         self._parts: list[dict[K, V]] = [_Shard() for _ in range(_PARTS)]
         self._frozen = bytearray(_PARTS)
         self._key_order: KeyOrder[K] | None = None
+        self._touched: dict[K, None] | None = None
 
     def freeze(self) -> list[dict[K, V]]:
         """Return the current contents as shards that later assignments and deletions do not affect."""
         self._frozen = bytearray(b"\1" * _PARTS)
         return self._parts.copy()
+
+    def record_touched(self, touched: dict[K, None] | None) -> None:
+        """Add each key that may change from now on to ``touched``, or with None stop that."""
+        self._touched = touched
 
     def _thaw(self, place: int) -> None:
         self._parts[place] = _Shard(self._parts[place])
@@ -76,6 +81,8 @@ class ShardedDict(MutableMapping[K, V], Generic[K, V]):
         if self._key_order is not None and key not in self._parts[place]:
             self._key_order.add(key)
         self._parts[place][key] = value
+        if self._touched is not None:
+            self._touched[key] = None
 
     def __delitem__(self, key: K) -> None:
         place = hash(key) % _PARTS
@@ -84,6 +91,8 @@ class ShardedDict(MutableMapping[K, V], Generic[K, V]):
         del self._parts[place][key]
         if self._key_order is not None:
             self._key_order.discard(key)
+        if self._touched is not None:
+            self._touched[key] = None
 
     def __iter__(self) -> Iterator[K]:
         order = self._key_order
@@ -152,6 +161,8 @@ class CopyOnWriteDict(ShardedDict[K, V]):
         value = self._parts[place][key]
         if (self._frozen[place] or place in self._view_parts) and type(value) not in _IMMUTABLE:
             self._unshare(place, key, value)
+        if self._touched is not None and type(value) not in _IMMUTABLE:
+            self._touched[key] = None  # the caller may change it in place
         return value
 
     def _unshare(self, place: int, key: K, value: V) -> None:
@@ -193,3 +204,8 @@ def peek(values: Mapping[K, V], key: K) -> V | None:
     if type(values) is CopyOnWriteDict and key in values:
         return cast("V", ShardedDict.__getitem__(values, key))
     return values.get(key)
+
+
+def frozen_value(parts: list[dict[K, V]], key: K) -> V:
+    """Return the value of a key in the result of :meth:`CopyOnWriteDict.freeze`."""
+    return parts[hash(key) % _PARTS][key]

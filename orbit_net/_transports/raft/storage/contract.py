@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._transports.raft.core.messages import Entry, HardState
+    from orbit_net._transports.raft.core.outcomes import Conflict
     from orbit_net._transports.raft.storage.memory import Storage
 
 
@@ -45,3 +46,9 @@ def persist(
 def directory_of(storage: object) -> Path | None:
     """Return the folder for the temporary files of a node with ``storage``, or None for that of the system."""
     return getattr(storage, "directory", None)
+
+
+def conflict_of(storage: Storage) -> Conflict | None:
+    """Return the last conflict that a loaded storage has recorded. Blocks, and raises :class:`StorageError`."""
+    read: Callable[[], Conflict | None] = getattr(storage, "_read_conflict", lambda: None)
+    return read()

@@ -1,0 +1,253 @@
+"""The lease behind ``ReplicatedKeyValue.lock``. It needs only ``CompareAndSet``, and no task on the leader.
+
+The lock's key has a record with the holder's random ID, its ``ttl`` and a number that differs in each write. The holder
+renews the record, and deletes it at the end. A waiter watches the key, and replaces a record that its node has seen
+unchanged for ``ttl``.
+
+No two blocks overlap, because both sides measure the same ``ttl`` on their own clocks: the holder from before it sent a
+record, and a waiter from after its node has applied that record. The fencing token is the log index of the write that
+took the lock, so it rises although the key is deleted.
+
+The waiters of one node queue in memory, and only the first contends. So a release causes at most one write per node.
+"""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from uuid import uuid4
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+import anyio
+
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.log.escape import quoted
+from orbit_net._base.lru import BoundedDict
+from orbit_net._base.validation import invalid_argument
+from orbit_net._transports.raft.key_value.json_values import detached
+from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
+from orbit_net.errors import ConfigurationError, OrbitError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable
+
+    from orbit_net._transports.raft.key_value.view import StoreView
+
+    Swap: TypeAlias = Callable[[str, Any, Any], Awaitable[int | None]]
+
+_HELD: Final = 0.9
+"""The share of ``ttl`` after which an unrenewed block is cancelled. The rest is for its cleanup and for clock drift."""
+_RENEWAL: Final = 0.2
+"""The share of ``ttl`` between two renewals. A renewal then has 70 % of it to outlast an election."""
+_LATE: Final = 0.5
+"""The share of ``ttl`` after which an acquisition is renewed before its block starts."""
+_LATE_ATTEMPTS: Final = 3
+"""Late acquisitions in a row which show that ``ttl`` is too short for the group."""
+_RELEASE_TIMEOUT: Final = 1.0
+"""Seconds for which a release delays its caller. After that, the lock expires by itself."""
+_MAX_NAME: Final = 1_024
+"""Characters of a name. A write that is too large for Raft would be retried for ever."""
+_MAX_SIGHTINGS: Final = 10_000
+"""Locks for which a node retains the age of the record. An evicted one only takes longer to expire."""
+
+
+@dataclass
+class _Queue:
+    """The local tasks that want one lock. ``task`` is the ID of the one that contends or holds."""
+
+    mutex: anyio.Lock = field(default_factory=anyio.Lock)
+    task: int | None = None
+
+
+@dataclass
+class _NodeLocks:
+    """The state that one node's callers share, by the lock's name.
+
+    ``sightings`` has another holder's record and when it was first seen, so that short waits add up to its ``ttl``.
+    """
+
+    queues: WeakValueDictionary[str, _Queue] = field(default_factory=WeakValueDictionary)
+    sightings: BoundedDict[str, tuple[Any, float]] = field(default_factory=lambda: BoundedDict(_MAX_SIGHTINGS))
+
+
+_by_view: Final[WeakKeyDictionary[StoreView, _NodeLocks]] = WeakKeyDictionary()
+
+
+@asynccontextmanager
+async def hold_lock(view: StoreView, swap: Swap, name: str, ttl: float) -> AsyncGenerator[int]:
+    """Hold a lock during the block, and yield its token. ``swap`` returns the index of a successful comparison."""
+    if len(name) > _MAX_NAME:
+        raise invalid_argument("name", name, f"a string of at most {_MAX_NAME} characters")
+    view.node.running()
+    locks = _by_view.setdefault(view, _NodeLocks())
+    queue = locks.queues.setdefault(name, _Queue())
+    task = anyio.get_current_task().id
+    if queue.task == task:
+        raise ConfigurationError(f"cannot take the lock {quoted(name)}: this task holds it, and it is not re-entrant")
+    async with queue.mutex:
+        queue.task = task
+        lease = _Lease(view, swap, name, ttl, locks.sightings)
+        try:
+            token = await lease.acquire()
+            async with lease.renewing():
+                yield token
+        finally:
+            queue.task = None
+            await lease.release()
+
+
+class _Lease:
+    """One caller's acquisition, renewals and release of a lock."""
+
+    def __init__(
+        self, view: StoreView, swap: Swap, name: str, ttl: float, sightings: BoundedDict[str, tuple[Any, float]]
+    ) -> None:
+        self._view = view
+        self._swap = swap
+        self._name = name
+        self._ttl = ttl
+        self._sightings = sightings
+        self._watch = Watch(view, name, is_prefix=False, confirms=False)  # each write compares with the true value
+        self._id = uuid4().hex
+        self._writes = 0
+        self._needs_release = False
+        self._confirmed_at = -inf
+        """The time before the last successful write was sent."""
+        self._loss: str | None = None
+        self._cause: Exception | None = None
+
+    def _record(self) -> dict[str, Any]:
+        return {"lock": self._id, "ttl": self._ttl, "write": self._writes}
+
+    def _stored(self) -> Any:
+        return detached(self._view.value(self._name))
+
+    def _is_own(self, stored: Any) -> bool:
+        return isinstance(stored, dict) and stored.get("lock") == self._id
+
+    async def _write(self, stored: Any) -> int | None:
+        """Replace ``stored`` with a new record of this lease. Return the log index if that has succeeded."""
+        self._writes += 1
+        self._needs_release = True
+        sent_at = anyio.current_time()
+        index = await self._swap(self._name, stored, self._record())
+        if index is None:
+            self._needs_release = self._is_own(self._stored())  # an earlier write may have arrived after all
+        else:
+            self._confirmed_at = sent_at
+        return index
+
+    async def _wait_for_change(self, deadline: float) -> None:
+        with anyio.CancelScope(deadline=deadline):
+            await anext(self._watch)
+
+    # --- acquiring -------------------------------------------------------------------------------
+
+    async def acquire(self) -> int:
+        """Wait for the lock, and return its token."""
+        for _ in range(_LATE_ATTEMPTS):
+            token = await self._take()
+            if anyio.current_time() < self._confirmed_at + _LATE * self._ttl:
+                return token
+        raise TimeoutError(
+            f"cannot hold the lock {quoted(self._name)}: a Raft write takes over half of ttl={self._ttl:g}; raise it"
+        )
+
+    async def _take(self) -> int:
+        while True:
+            try:
+                stored = self._stored()
+                if not (stored is None or _is_record(stored)):
+                    await self._refuse_other_value()
+                elif anyio.current_time() < (expiry := self._expiry_of(stored)):
+                    await self._wait_for_change(expiry)
+                elif (token := await self._write(stored)) is not None:
+                    self._sightings.pop(self._name, None)
+                    return token
+            except TRANSIENT as error:
+                await pause_or_raise(self._view.node, error)
+
+    async def _refuse_other_value(self) -> None:
+        await self._view.node.read_index()  # this node's value may be outdated
+        stored = self._stored()
+        if not (stored is None or _is_record(stored)):
+            raise ConfigurationError(
+                f"cannot take the lock {quoted(self._name)}: the key of that name has a value that is no lock; choose "
+                "another name, or delete the key"
+            )
+
+    def _expiry_of(self, stored: Any) -> float:
+        """Return the time from which this lease may replace a record."""
+        if stored is None or self._is_own(stored):
+            return -inf
+        seen, since = self._sightings.get(self._name, (None, 0.0))
+        if seen != stored:
+            since = anyio.current_time()
+            self._sightings[self._name] = stored, since
+        return since + float(stored["ttl"])
+
+    # --- holding ---------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def renewing(self) -> AsyncGenerator[None]:
+        """Renew the lock during the block. If it is lost, cancel the block and raise :class:`TimeoutError`."""
+        tasks = TaskOwner("a lock").open_nowait()  # a task group would wrap the block's errors
+        try:
+            with anyio.CancelScope(deadline=self._deadline()) as block:
+                tasks.start_soon(self._keep, block)
+                yield
+            # A block that has not awaited for too long has missed its cancellation.
+            is_expired = block.cancelled_caught or anyio.current_time() >= self._deadline()
+        finally:
+            with anyio.CancelScope(shield=True):
+                await tasks.aclose()
+        if self._loss is not None or is_expired:
+            self._needs_release = False  # without a majority, the release would only delay the error
+            reason = self._loss or f"it was not renewed in time for its ttl of {self._ttl:g} s"
+            raise TimeoutError(f"the lock {quoted(self._name)} is lost: {reason}") from self._cause
+
+    def _deadline(self) -> float:
+        return self._confirmed_at + _HELD * self._ttl
+
+    async def _keep(self, block: anyio.CancelScope) -> None:
+        try:
+            while not self._view.is_settled or self._is_own(self._stored()):
+                if not self._view.is_settled:
+                    await self._view.wait_settled()
+                elif anyio.current_time() < (due := self._confirmed_at + _RENEWAL * self._ttl):
+                    await self._wait_for_change(due)
+                else:
+                    await self._renew()
+                    block.deadline = self._deadline()
+            self._loss = "its key was deleted or overwritten"
+        except Exception as error:  # noqa: BLE001 - a state machine may raise anything, which becomes the cause
+            self._loss, self._cause = f"its renewal failed with {type(error).__name__}", error
+        block.cancel()
+
+    async def _renew(self) -> None:
+        try:
+            await self._write(self._stored())
+        except TRANSIENT as error:  # also without forwarding, because this node may become the leader again
+            self._cause = error
+            await anyio.sleep(self._view.node.config.heartbeat_interval)
+        else:
+            self._cause = None
+
+    async def release(self) -> None:
+        """Delete the record if this lease may have one, also in a cancelled task."""
+        await self._watch.aclose()
+        if not self._needs_release:
+            return
+        with anyio.move_on_after(_RELEASE_TIMEOUT, shield=True), suppress(OrbitError):
+            # An interrupted write is applied before this one or never. In that case the record is an earlier one.
+            if await self._swap(self._name, self._record(), None) is None and self._is_own(stored := self._stored()):
+                await self._swap(self._name, stored, None)
+
+
+def _is_record(value: Any) -> bool:
+    match value:
+        case {"lock": str(), "ttl": int() | float(), "write": int()}:
+            return True
+    return False

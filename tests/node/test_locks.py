@@ -1,0 +1,65 @@
+"""A lock and a watch on embedded nodes whose connections are cut."""
+
+from contextlib import AsyncExitStack, suppress
+from itertools import permutations
+
+import anyio
+import pytest
+
+from orbit_net.raft import ReplicatedKeyValue
+from support.embedded_nodes import member, peers_named
+from support.settle import until
+from support.tcp_link import TcpLink, tcp_link
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow(all_loops=True)]
+
+
+async def test_no_two_holders_overlap_and_tokens_rise_when_each_holder_is_cut_off(tmp_path):
+    peers, links = peers_named("a", "b", "c"), {}
+    inside, turns, seen, ready = [], [], {}, set()
+
+    async def follow(name, values):
+        async for _, seen[name] in values.watch("token"):
+            pass
+
+    async def work(name, values):
+        while True:
+            with suppress(TimeoutError):
+                async with values.lock("job", ttl=4) as token:
+                    assert not inside
+                    inside.append(name)
+                    try:
+                        await values.put("token", token)
+                        turns.append((name, token))
+                        await anyio.sleep_forever()
+                    finally:
+                        inside.remove(name)
+
+    async def run(name):
+        proxied = {target: f"127.0.0.1:{link.port}" for (source, target), link in links.items() if source == name}
+        async with member(name, peers | proxied, tmp_path) as node, anyio.create_task_group() as own:
+            own.start_soon(follow, name, ReplicatedKeyValue(node.raft))
+            await node.wait_ready()
+            ready.add(name)
+            await work(name, ReplicatedKeyValue(node.raft))
+
+    async with AsyncExitStack() as stack:
+        for source, target in permutations(peers, 2):
+            links[source, target] = await stack.enter_async_context(tcp_link(int(peers[target].rpartition(":")[2])))
+        tasks = await stack.enter_async_context(anyio.create_task_group())
+        for name in peers:
+            tasks.start_soon(run, name)
+        await until(lambda: turns and len(ready) == 3)
+        for cut in (TcpLink.silence, TcpLink.refuse):
+            await until(lambda: [seen.get(name) for name in peers] == [turns[-1][1]] * 3)
+            holder = turns[-1][0]
+            around = [link for ends, link in links.items() if holder in ends]
+            for link in around:
+                await cut(link)
+            await until(lambda holder=holder: turns[-1][0] != holder)
+            for link in around:
+                await link.restore()
+        tasks.cancel_scope.cancel()
+    tokens = [token for _, token in turns]
+    assert len(tokens) >= 3
+    assert tokens == sorted(set(tokens))
