@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from hashlib import sha256
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from secrets import randbits
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._actors.etcd.fencing import decode_offset
 from orbit_net._actors.homes.core import UNKNOWN, merge_states
@@ -19,16 +19,21 @@ from orbit_net._actors.node.backup.actor_records import prepare_actors
 from orbit_net._actors.node.store.record import record_identity
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.folders import NODE, check_folder, names_in
-from orbit_net._transports.raft.commands import decode_command
+from orbit_net._transports.raft.applying.applier import restoring
+from orbit_net._transports.raft.applying.carried_log import CarriedLog
 from orbit_net._transports.raft.core.log import RaftLog
 from orbit_net._transports.raft.core.messages import Snapshot
+from orbit_net._transports.raft.snapshots.initial_state import read_initial_state
+from orbit_net._transports.raft.storage.contract import conflict_of
+from orbit_net._transports.raft.system.section import section_of
+from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.transactions.core.records import Kept
 from orbit_net.errors import ConfigurationError, DecodeError, StorageError
 from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import LeaseRevokeRequest, PutRequest
 from orbit_net.proto.mvccpb import KeyValue
-from orbit_net.raft import DurableStorage, Entry, HardState, Membership
+from orbit_net.raft import DurableStorage, HardState, Membership
 from orbit_net.transactions import DiskVoteLog
 
 if TYPE_CHECKING:
@@ -37,6 +42,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.node.backup.file import Backup, Section
     from orbit_net._actors.node.configuration.config import NodeConfig
     from orbit_net.model import AddressableReference
+    from orbit_net.raft import RaftCommand, Recovered
 
 
 BUMP: Final = 10**12
@@ -148,7 +154,7 @@ def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
     """Make a stopped node the only member of a new Raft cluster, and return the last index of its old log.
 
     Every entry of its log counts as committed: the lost nodes may have committed it. One atomic write makes the change.
-    Raises :class:`ConfigurationError` and :class:`StorageError`.
+    The log continues ``bump`` entries later. Raises :class:`ConfigurationError` and :class:`StorageError`.
     """
     folder = _folder(config) / "raft"
     if not names_in(folder, LocalFiles()):
@@ -166,30 +172,55 @@ def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
             )
         term = stored.hard_state.term + 1
         members = replace(Membership.of([str(config.node_id)]), cluster=1 + randbits(63))
-        keyspace = _replayed(stored.snapshot, log.slice(stored.snapshot.index + 1, log.last_index))
+        system = SystemState()
+        keyspace = _replayed(_whole_log(stored, storage), system)
         if keyspace is None:
-            storage.persist(HardState(term), None, [Entry(term, log.last_index + 1, membership=members)])
+            _check_no_conflict(storage, stored.snapshot.index)
+            data: Iterable[bytes] = _whole_log(stored, storage).encode()
         else:
-            snapshot = Snapshot(log.last_index + bump, term, members, _renewed(keyspace, config, bump))
-            storage.persist(HardState(term), snapshot, ())
+            data = chain(section_of(system, has_machine=True), _renewed(keyspace, config, bump))
+        storage.persist(HardState(term), Snapshot(log.last_index + bump, term, members, data), ())
         # The new cluster has no history under another name, so its only member takes the log over like an empty one.
         storage.check_owner(str(config.node_id), is_empty=True, is_member=True)
     return log.last_index
 
 
-def _replayed(snapshot: Snapshot, entries: Sequence[Entry]) -> Keyspace | None:
-    """Return the key space after all entries, or None if the log is that of another state machine."""
-    keyspace = Keyspace()
-    if snapshot.index:
-        try:
-            for _ in keyspace.restore_pieces(iter(snapshot.data)):
-                pass
-        except DecodeError:
-            return None
-    recognised = bool(snapshot.index)
-    for entry in entries:
-        with suppress(Exception):  # as in the running node, a command that fails changes nothing
-            command = decode_command(entry.command)
-            recognised = recognised or decode_request(command) is not None
-            keyspace.apply(entry.index, command)
-    return keyspace if recognised else None
+def _whole_log(stored: Recovered, storage: DurableStorage) -> CarriedLog:
+    """Return the stored state and all entries after it, with those that an earlier forced cluster has carried."""
+    snapshot = stored.snapshot
+    entries = [entry for entry in stored.entries if entry.index > snapshot.index]
+    if not snapshot.index:
+        return CarriedLog(read_initial_state(snapshot.data, where=storage), entries)
+    earlier = CarriedLog.decode(snapshot.data)
+    return CarriedLog(earlier.state, [*earlier.entries, *entries])
+
+
+def _check_no_conflict(storage: DurableStorage, snapshot_index: int) -> None:
+    """Refuse to carry an entry that has raised only on this node. A restore would take that for its result."""
+    conflict = conflict_of(storage)
+    if conflict is not None and conflict.index > snapshot_index:
+        raise StorageError(
+            f"cannot force a new Raft cluster: apply() has raised at entry {conflict.index} on this node, but not on "
+            f"{conflict.witness}. Use another survivor, or remove the cause and delete .conflict.json in the Raft log"
+        )
+
+
+class _Candidate(Keyspace):
+    """A key space for a log that may be another state machine's. ``has_requests`` is whether a command was for it."""
+
+    has_requests = False
+
+    def apply(self, index: int, command: RaftCommand) -> Any:
+        self.has_requests = self.has_requests or decode_request(command) is not None
+        return super().apply(index, command)
+
+
+def _replayed(log: CarriedLog, system: SystemState) -> Keyspace | None:
+    """Return the key space after all entries, and fill ``system``. Return None for another state machine's log."""
+    keyspace = _Candidate()
+    try:
+        for _ in restoring(keyspace, system, log.encode()):
+            pass
+    except DecodeError:
+        return None
+    return keyspace if keyspace.has_requests or keyspace.versions.revision > 1 else None

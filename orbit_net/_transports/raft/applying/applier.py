@@ -30,6 +30,7 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import completed, not_run
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.validation import shown
+from orbit_net._transports.raft.applying.carried_log import CarriedLog, replaying
 from orbit_net._transports.raft.commands import decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
 from orbit_net._transports.raft.core.outcomes import Verdict
@@ -318,9 +319,12 @@ def _stepwise(machine: AnyStateMachine) -> Callable[[int, Any], Generator[int, N
 
 def restoring(machine: AnyStateMachine, system: SystemState, data: Iterable[bytes]) -> Generator[None, None, None]:
     """Restore ``machine`` and ``system`` from snapshot data, yielding between steps."""
-    restored, rest = yield from read_section(data)
-    if rest is not None:  # otherwise the group has had no state machine, and so no command for one
+    log = CarriedLog.decode(data)
+    restored, rest = yield from read_section(log.state or ())
+    # Otherwise the group has had no state machine, and so no command for one, or its log has no initial state.
+    if rest is not None and log.state is not None:
         yield from _restoring_machine(machine, rest)
+    yield from replaying(machine, restored, log.entries)
     system.replace_with(restored)
 
 

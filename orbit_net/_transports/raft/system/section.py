@@ -56,7 +56,7 @@ def _frame(*fields: Any) -> bytes:
     return len(data).to_bytes(_LENGTH) + data
 
 
-class _Reader:
+class PieceReader:
     """Reads exact numbers of bytes from pieces of any size."""
 
     def __init__(self, pieces: Iterable[bytes]) -> None:
@@ -74,7 +74,7 @@ class _Reader:
         """Return the next bytes. Raises :class:`StateMachineFailed` if there are fewer."""
         data = self.peek(size)
         if len(data) < size:
-            raise StateMachineFailed("cannot restore the Raft snapshot: its system section is cut off")
+            raise StateMachineFailed("cannot restore the Raft snapshot: it is cut off")
         self._start += size
         return data
 
@@ -88,7 +88,7 @@ def read_section(data: Iterable[bytes]) -> Generator[None, None, tuple[SystemSta
 
     Returns the state, and the data of the state machine, which is None if the snapshot's node has had none.
     """
-    reader, state = _Reader(data), SystemState()
+    reader, state = PieceReader(data), SystemState()
     if reader.peek(len(_KIND)) != _KIND:
         return state, reader.rest()
     if reader.read(len(_MARK)) != _MARK:

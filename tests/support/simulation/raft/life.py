@@ -26,7 +26,7 @@ _LOG = Path("/raft")
 _DOWNTIME = 6.0
 """Seconds between two eras, in which the old packets arrive and the clients turn to new keys."""
 _BUMP = 5
-"""Added to the index of a restored snapshot. The ledger has a row for each index, so it is small."""
+"""Added to the index of a restored or forced snapshot. The ledger has a row for each index, so it is small."""
 
 
 def variant_of(seed, base=LIFE):
@@ -104,9 +104,14 @@ class Life(Cluster):
         self._empty(member for member in self.members.values() if member is not survivor)
         with TemporaryDirectory() as data, mock.patch.object(recovery, "randbits", self.world.random.getrandbits):
             survivor.host.disk.copy_out(_LOG, Path(data, "raft"))
-            recovery.force_new_cluster(NodeConfig(node=NodeSettings(name=survivor.host.name, data=data)))
+            with closing(DurableStorage(Path(data, "raft"))) as storage:
+                old = storage.load()
+            recovery.force_new_cluster(NodeConfig(node=NodeSettings(name=survivor.host.name, data=data)), bump=_BUMP)
             stored = self._install(survivor, Path(data, "raft"))
-        self.ledger.rewind(stored.snapshot.index, stored.hard_state.term - 1)
+        self.ledger.rewind(old.snapshot.index, stored.hard_state.term - 1)
+        for entry in old.entries:
+            self.ledger.commit(survivor.name, entry)
+        self.ledger.skip_to(stored.snapshot)
         self._backup = None
 
     def _back_up(self):

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 
-from orbit_net.raft import Role
+from orbit_net._transports.raft.applying.carried_log import CarriedLog
+from orbit_net.raft import Role, decode_command
 from support.simulation.raft.ledger import is_majority
 from support.simulation.raft.peer_contact import PeerContact
+from support.simulation.raft.registers import digest
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Observer"]
@@ -52,7 +54,8 @@ class Observer:
             self._check_snapshot(log.snapshot)
         applied = self._driver.applied  # behind the core's index while commands wait for a snapshot
         # A command that raises on every replica counts in the checksum, before its check has ended.
-        if self._machine.digest not in ledger.states[applied : applied + 1 + self._driver.is_in_doubt]:
+        allowed = ledger.states[applied : applied + 1 + self._driver.is_in_doubt]
+        if self._machine.digest not in allowed and not self._driver.is_restoring:
             self._broken(f"its state at {applied} does not match the log")
         self._hearing.look()
         self._force = log.membership
@@ -148,7 +151,7 @@ class Observer:
         index, ledger = snapshot.index, self._ledger
         if not index:
             return
-        if snapshot.term != ledger.committed[index] or json.loads(b"".join(snapshot.data))[0] != ledger.states[index]:
+        if snapshot.term != ledger.committed[index] or _digest_of(snapshot) != ledger.states[index]:
             self._broken(f"the snapshot at {index} does not match the log")
         self._compare_members(snapshot.membership, index, snapshot.term)
 
@@ -179,3 +182,12 @@ class Observer:
 
     def __repr__(self):
         return f"<Observer of {self._core!r}>"
+
+
+def _digest_of(snapshot):
+    """Return the checksum of the state in a snapshot, with the entries that ``force-new-cluster`` has put into it."""
+    log = CarriedLog.decode(snapshot.data)
+    state = 0 if log.state is None else json.loads(b"".join(log.state))[0]
+    for entry in log.entries:
+        state = digest(state, entry.index, decode_command(entry.command))
+    return state
