@@ -50,7 +50,7 @@ _SECTIONS = {
         "Faults": "Fault* *",
     },
     "node": {
-        _MAIN: "EmbeddedNode OrbitNode NodeConfig current_node",
+        _MAIN: "EmbeddedNode exit_on_failure OrbitNode NodeConfig current_node",
         "Settings": "*Settings DrainLimits",
         "Configuration errors": "Config*",
     },

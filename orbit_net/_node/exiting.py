@@ -1,0 +1,134 @@
+"""``exit_on_failure``: runs a node for a program that would outlive its failure, such as a web server.
+
+A web server only logs an error of its lifespan, and keeps responding. So a task of its own enters the node, sees every
+failure that would end an ``async with`` block, and ends the process.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Generic, NoReturn, TypeVar
+
+import anyio
+
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._base.termination import call_later
+from orbit_net._base.validation import invalid_argument
+from orbit_net._node.node import EmbeddedNode
+from orbit_net.errors import OrbitError
+
+if TYPE_CHECKING:
+    from types import TracebackType
+
+    from anyio.abc import TaskStatus
+
+    from orbit_net.raft import RaftMember
+
+Node = TypeVar("Node", bound="EmbeddedNode | RaftMember")
+
+_STATUS: Final = 1
+"""The exit status. A supervisor might take a SIGTERM for a requested stop, and not restart the process."""
+_LOG_TIMEOUT: Final = 2.0
+"""Seconds for flushing the logs, which may be on the disk that has failed."""
+
+_log: Final = logging.getLogger("orbit_net.node")
+
+
+def exit_on_failure(node: Node) -> ExitingNode[Node]:
+    """Return a resource that runs an :class:`EmbeddedNode` or a ``RaftMember``, and ends the process if that fails.
+
+    Pass it to a function of :mod:`orbit_net.frameworks`, or use it in ``async with``. Both give you the node itself.
+
+    After a failure it logs the cause, and exits with status 1 and without cleanup, so that a supervisor restarts the
+    process. An error while the node opens or closes is raised instead. A node that you stop yourself ends no process.
+
+    Example::
+
+        app = FastAPI(lifespan=lifespan(exit_on_failure(node)))
+    """
+    if not isinstance(node, EmbeddedNode):
+        from orbit_net.raft import RaftMember  # noqa: PLC0415 - only if used
+
+        if not isinstance(node, RaftMember):
+            raise invalid_argument("node", node, "an EmbeddedNode or a RaftMember")
+    return ExitingNode(node)
+
+
+class ExitingNode(Openable, Generic[Node]):
+    """The resource of :func:`exit_on_failure`."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._tasks = TaskOwner("a node")
+        self._serving: anyio.CancelScope | None = None
+        self._closed: anyio.Event | None = None
+        self._is_interrupted = False
+
+    async def open(self) -> Node:
+        """Open the node, and return it."""
+        self._bind_loop()
+        await self._tasks.open()
+        try:
+            await self._tasks.start(self._run)
+        except BaseException:
+            await self._tasks.close()
+            raise
+        return self._node
+
+    async def _run(self, task_status: TaskStatus[None]) -> None:
+        self._closed = anyio.Event()
+        try:
+            async with self._node:
+                with anyio.CancelScope() as self._serving:
+                    task_status.started()
+                    try:
+                        await self._node.wait_stopped()
+                    except OrbitError as error:  # before the node closes, which waits for a write that hangs
+                        self._exit(error)
+        except Exception as error:
+            if self._serving is None or self._serving.cancel_called:
+                raise
+            self._exit(error)
+        finally:
+            self._closed.set()
+
+    def _exit(self, error: Exception) -> NoReturn:
+        call_later(_LOG_TIMEOUT, os._exit, _STATUS)
+        try:
+            trace = None if isinstance(error, OrbitError) else error
+            _log.critical(
+                "exiting with status %d, because %r has failed: %s", _STATUS, self._node, error, exc_info=trace
+            )
+            logging.shutdown()
+            with suppress(AttributeError):  # a process may have no stdout
+                sys.stdout.flush()
+        finally:
+            os._exit(_STATUS)
+
+    async def aclose(self) -> None:
+        """Close the node gracefully. A cancellation skips the wait for its calls."""
+        self._check_loop("a node")
+        await self._tasks.close(self._finish)
+
+    async def _finish(self) -> None:
+        if self._serving is not None and self._closed is not None:
+            self._serving.cancel()
+            if not self._is_interrupted:
+                await self._closed.wait()
+
+    async def __aenter__(self) -> Node:  # type: ignore[override]  # the block wants the node
+        await super().__aenter__()
+        return self._node
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._is_interrupted = error is not None
+        await super().__aexit__(kind, error, trace)
+
+    def __repr__(self) -> str:
+        return f"exit_on_failure({self._node!r})"
