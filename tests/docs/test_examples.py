@@ -101,7 +101,7 @@ def test_every_example_program_is_listed_in_the_docs():
     programs -= {"wallet/wallet.py", "wallet/test_wallet.py"}
     programs -= {"orders/accounts.py", "orders/quantities.py"}  # orders/shop.py imports them
     programs -= {"counters/database.py", "counters/replica.py", "counters/manage.py"}  # test_counters_example.py
-    programs -= {f"web_shop/{name}.py" for name in ("bank", "lifespan", "nodes", "run", "shop")}  # test_web_shop.py
+    programs -= {f"web_shop/{name}.py" for name in ("bank", "nodes", "run", "shop")}  # test_web_shop.py
     others = {"transports.py", "greeter/test_greeter.py", "library/service.py"}  # tests/system/web runs the last
     assert programs == {*EXAMPLES, *others}
 

@@ -63,8 +63,6 @@ def test_first_examples_pass_pyright(tmp_path):
         files = files_of(page)
         if page == "parts":
             files["node.py"] = files_of("tour")["node.py"]
-        if page == "web-frameworks":
-            files["lifespan.py"] = files_of("embedded-node")["lifespan.py"]
         (tmp_path / page).mkdir()
         for name in files.keys() - NEED_MODELS:
             (tmp_path / page / name).write_text(files[name], "utf-8")

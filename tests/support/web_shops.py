@@ -21,7 +21,6 @@ PAGE = (DOCS / "transports" / "web-frameworks.md").read_text("utf-8")
 FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", PAGE, re.DOTALL))
 NODE_PAGE = (DOCS / "transports" / "embedded-node.md").read_text("utf-8")
 NODE_FILES = dict(re.findall(r"```py\n# (\S+)\n(.*?)```", NODE_PAGE, re.DOTALL))
-FILES["lifespan.py"] = NODE_FILES["lifespan.py"]
 ACCOUNTS, PAYMENTS = re.findall(r"```sql\n(.*?)```", PAGE, re.DOTALL)
 CALLERS = 6
 DJANGO = {

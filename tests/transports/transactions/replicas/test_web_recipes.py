@@ -10,7 +10,7 @@ import pytest
 from support.etcd_server import free_ports
 from support.postgres_server import PASSWORD, postgres
 from support.timeouts import HANG
-from support.web_shops import DJANGO, DOCS, FILES, load, request, site_of, wait_until
+from support.web_shops import DJANGO, load, request, site_of, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("workers are killed by signals")]
 
@@ -41,10 +41,6 @@ def serve(site, framework, workers=2, **variables):
 
 def workers(site):
     return [int(pid) for pid in WORKER.findall(site.output)]
-
-
-def test_page_and_example_have_the_same_lifespan():
-    assert (DOCS / "examples" / "web_shop" / "lifespan.py").read_text("utf-8").endswith(FILES["lifespan.py"])
 
 
 @pytest.mark.parametrize("framework", ["fastapi", pytest.param("flask", marks=pytest.mark.release), "django"])
