@@ -11,6 +11,7 @@ from orbit_net._transports.raft.core.outcomes import Conflict
 from orbit_net.errors import StateMachineFailed, StorageError
 from orbit_net.node import NodeConfig, NodeSettings
 from orbit_net.raft import DurableStorage, Entry, KeyValueStore, ReplicatedKeyValue, UserCommand
+from support.forced_logs import force_without_a_snapshot
 from support.raft_in_memory import CONFIG, A, B, D, Ledger, eventually, memory_cluster
 from support.stored_data import DATA
 
@@ -32,17 +33,21 @@ def force(cluster, node, folder):
 
 
 @pytest.mark.parametrize("threshold", [10_000, 5], ids=["whole log", "snapshot"])
-async def test_new_member_has_the_new_cluster_id_from_its_first_entry(tmp_path, threshold):
+@pytest.mark.parametrize("is_old", [False, True], ids=["today", "0.12.0"])
+async def test_new_member_has_the_new_cluster_id_from_its_first_entry(tmp_path, threshold, is_old):
     config = replace(CONFIG, snapshot_threshold=threshold, core=replace(CONFIG.core, max_entries=1))
     async with memory_cluster([A, B], config=config) as cluster:
         leader = await cluster.leader()
         for number in range(7):
-            await leader.propose(UserCommand(number))
+            index = (await leader.propose(UserCommand(number))).index
         await eventually(lambda: bool(cluster.disks[B].snapshot.index) == (threshold == 5))
         old_id = leader.status().membership.cluster
         await cluster.stop(A, B)
-        force(cluster, B, tmp_path)
-        index = cluster.disks[B].snapshot.index
+        if is_old:
+            force_without_a_snapshot(cluster.disks[B], B, 77)
+        else:
+            force(cluster, B, tmp_path)
+            index = cluster.disks[B].snapshot.index
 
         cluster.config = replace(config, snapshot_threshold=10_000)
         await cluster.start(B, [])

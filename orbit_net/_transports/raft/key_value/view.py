@@ -27,7 +27,7 @@ from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys
 from orbit_net._transports.raft.state_machine import companion_of_apply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from orbit_net._transports.raft.key_value.store import KeyValueStore
     from orbit_net._transports.raft.node import RaftNode
@@ -76,10 +76,10 @@ class StoreView:
         self.changes_in_place = not is_built_in
         """Whether a command may change a value without replacing it."""
         self._recording: CopyOnWriteDict[str, Any] | None = None
-        self._touched: dict[str, None] = {}
+        self._touched: dict[Any, None] = {}
         self._applied = 0
         self._index: SortedKeys[str] | None = None
-        self._unindexed: list[dict[str, Any]] = []
+        self._unindexed: list[dict[Any, Any]] = []
         self._by_key: WeakValueDictionary[str, WeakSet[Subscriber]] = WeakValueDictionary()
         self._by_prefix: WeakValueDictionary[str, WeakSet[Subscriber]] = WeakValueDictionary()
         self._prefix_lengths: set[int] = set()
@@ -171,7 +171,8 @@ class StoreView:
                 continue
             self._catch_up()
             if self._recording is None:
-                return sorted(key for key in self.store.values if isinstance(key, str) and key.startswith(prefix))
+                stored: Iterable[object] = self.store.values  # a subclass may have keys of other types
+                return sorted(key for key in stored if isinstance(key, str) and key.startswith(prefix))
             if self._index is None:
                 self._index = SortedKeys("")
                 self._unindexed = [part for part in self._recording.freeze() if part]

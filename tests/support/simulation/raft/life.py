@@ -16,6 +16,7 @@ from unittest import mock
 from orbit_net._actors.node.backup import recovery
 from orbit_net.node import NodeConfig, NodeSettings
 from orbit_net.raft import DurableStorage, HardState, Membership, Snapshot
+from support.forced_logs import force_without_a_snapshot
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.procedures import Procedures
 from support.simulation.raft.variant import LIFE
@@ -44,6 +45,7 @@ class Life(Cluster):
 
     def __init__(self, seed, variant):
         self.era = 0
+        self._is_forced_by_old_release = seed % 2 == 1
         self._is_stopped = False
         self._backup = None
         super().__init__(seed, variant)
@@ -106,12 +108,18 @@ class Life(Cluster):
             survivor.host.disk.copy_out(_LOG, Path(data, "raft"))
             with closing(DurableStorage(Path(data, "raft"))) as storage:
                 old = storage.load()
-            recovery.force_new_cluster(NodeConfig(node=NodeSettings(name=survivor.host.name, data=data)), bump=_BUMP)
+            if self._is_forced_by_old_release:
+                with closing(DurableStorage(Path(data, "raft"))) as storage:
+                    force_without_a_snapshot(storage, survivor.id, 1 + self.world.random.getrandbits(63))
+            else:
+                config = NodeConfig(node=NodeSettings(name=survivor.host.name, data=data))
+                recovery.force_new_cluster(config, bump=_BUMP)
             stored = self._install(survivor, Path(data, "raft"))
         self.ledger.rewind(old.snapshot.index, stored.hard_state.term - 1)
-        for entry in old.entries:
-            self.ledger.commit(survivor.name, entry)
-        self.ledger.skip_to(stored.snapshot)
+        if not self._is_forced_by_old_release:
+            for entry in old.entries:
+                self.ledger.commit(survivor.name, entry)
+            self.ledger.skip_to(stored.snapshot)
         self._backup = None
 
     def _back_up(self):
