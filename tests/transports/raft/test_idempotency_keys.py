@@ -9,7 +9,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.system.receipts import Receipts
 from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped, RaftError
-from orbit_net.raft import NodeLeave, UserCommand
+from orbit_net.raft import KeyValueStore, NodeLeave, ReplicatedKeyValue, UserCommand
 from orbit_net.status import Status
 from support.raft_in_memory import CONFIG, A, B, C, ForwardingTransport, Ledger, eventually, memory_cluster
 
@@ -151,6 +151,24 @@ async def test_first_key_is_refused_until_every_member_has_reported_that_it_know
         assert leader.status().last_index == before
         support.report(str(old), {"orbit-raft-system-format": "1"})
         await cluster.nodes[new].propose(UserCommand("x"), idempotency_key="one")
+
+
+async def test_increment_counts_each_call_once_and_refuses_other_values():
+    async with forwarding() as cluster:
+        a, b, c = [ReplicatedKeyValue(await cluster.start(node, state_machine=KeyValueStore())) for node in (A, B, C)]
+        assert [await a.increment("sold"), await b.increment("sold"), await c.increment("sold", by=-5)] == [1, 2, -3]
+        assert [await each.increment("sold", 10, idempotency_key="order") for each in (a, b, c)] == [7] * 3
+        with pytest.raises(ProposalDropped, match="already used"):
+            await a.increment("visits", 10, idempotency_key="order")
+        for value in ("7", True, 7.0, [7]):
+            await a.put("other", value)
+            with pytest.raises(ConfigurationError, match=f"'other': its value is of type {type(value).__name__}"):
+                await b.increment("other", idempotency_key="refused")
+            assert await c.get("other") == value
+        for by in (1.0, True, "1", 1 << 64):
+            with pytest.raises(ConfigurationError, match="an int of"):
+                await a.increment("sold", by)
+        assert await b.get("sold") == 7
 
 
 async def test_expired_receipts_are_evicted_in_bounded_steps_and_a_renewed_one_stays():

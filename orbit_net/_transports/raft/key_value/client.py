@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._base.aio.failing_loops import checkpoint_failures
+from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import duration
+from orbit_net._base.validation import Timeout, duration, invalid_argument
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
-from orbit_net._transports.raft.commands import UserCommand
+from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
+from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import peek
 from orbit_net._transports.raft.key_value.json_values import CONTAINERS, detached
 from orbit_net._transports.raft.key_value.lock import hold_lock
-from orbit_net._transports.raft.key_value.store import KeyValueStore
+from orbit_net._transports.raft.key_value.store import KeyValueStore, NoInteger
 from orbit_net._transports.raft.key_value.view import StoreView
 from orbit_net._transports.raft.key_value.watch import Watch
 from orbit_net._transports.raft.state_machine import NoStateMachine
+from orbit_net._transports.raft.system.entries import new_id
+from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, EncodeError
 
 if TYPE_CHECKING:
@@ -26,6 +31,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import Applied
     from orbit_net._transports.raft.consensus import RaftConsensus
 
+_MAX_STEP: Final = 1 << 64
 _OTHER_STORE: Final = (
     "%s does not apply its commands to the store of a ReplicatedKeyValue: pass that store as state_machine="
 )
@@ -81,6 +87,33 @@ class ReplicatedKeyValue:
         command = {"key": key, "expected": expected, "value": value, "compare": "json"}
         applied = await self._propose({"CompareAndSet": command})
         return bool(applied.result)
+
+    @checkpoint_failures
+    async def increment(
+        self, key: str, by: int = 1, *, idempotency_key: str | None = None, idempotency_ttl: Timeout = None
+    ) -> int:
+        """Add ``by`` to the integer under a key, or to 0, and return the new number. One call counts at most once.
+
+        A repetition with the same ``idempotency_key`` returns the first result, as for :meth:`RaftConsensus.propose`.
+        Raises :class:`ConfigurationError`, and changes nothing, if the key has a value that is no integer.
+        """
+        _check_key(key)
+        self._check_machine()
+        if type(by) is not int or abs(by) >= _MAX_STEP:
+            raise invalid_argument("by", by, "an int of at most 64 bits")
+        timeout = self._raft.config.proposal_timeout
+        if idempotency_key is None:
+            if idempotency_ttl is not None:
+                raise ConfigurationError(NEEDS_KEY)
+            idempotency_key, idempotency_ttl = new_id(), 2 * timeout  # only this call's own resends have it
+        command = {"orbit.Increment": {"key": key, "by": by}}
+        once = key_for("increment", idempotency_key, command, idempotency_ttl)
+        try:
+            applied = await SystemClient(self._raft).propose(encode_command(UserCommand(command)), once, timeout)
+        except NoInteger as error:
+            raise ConfigurationError(f"cannot increment the key {quoted(key)}: {error.message}") from None
+        self._check_result("increment a key", applied.result, int)
+        return int(applied.result)
 
     async def get(self, key: str, *, prefix: bool = False) -> Any:
         """Return a copy of a key's value, or None. The read reflects every write that completed before this call.
@@ -148,12 +181,15 @@ class ReplicatedKeyValue:
         applied = await self._propose({"CompareAndSet": command})
         if not getattr(self._store, "_has_applied", True):
             raise ConfigurationError(_OTHER_STORE % self._raft.node_id)
-        if not isinstance(applied.result, bool):
+        self._check_result("use a lock", applied.result, bool)
+        return applied.index if applied.result else None
+
+    def _check_result(self, operation: str, result: object, expected: type) -> None:
+        if type(result) is not expected:
             raise ConfigurationError(
-                f"cannot use a lock on {self._raft.node_id}: its state machine's apply() must return the result of "
+                f"cannot {operation} on {self._raft.node_id}: its state machine's apply() must return the result of "
                 "KeyValueStore.apply()"
             )
-        return applied.index if applied.result else None
 
     def _view(self) -> StoreView:
         return StoreView.of(self._raft, self._store)

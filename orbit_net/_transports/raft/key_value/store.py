@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from grpclib.exceptions import GRPCError
+
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._transports.raft.commands import UserCommand
@@ -12,6 +14,7 @@ from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, 
 from orbit_net._transports.raft.key_value.json_values import is_same_json
 from orbit_net._transports.raft.state_machine import is_incremental
 from orbit_net.errors import EncodeError
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -21,6 +24,10 @@ if TYPE_CHECKING:
 _PIECE: Final = 262_144
 _AT_ONCE: Final = 64
 """Shards of the old dict that are freed per restore step."""
+
+
+class NoInteger(GRPCError):
+    """Refuses an increment. As a status, it is a command's result on every replica without a check among them."""
 
 
 def _read(data: bytes) -> Any:
@@ -38,7 +45,7 @@ class KeyValueStore:
         self.values: CopyOnWriteDict[str, Any] = CopyOnWriteDict() if is_incremental(self) else cast("Any", {})
 
     def apply(self, index: int, command: RaftCommand) -> Any:
-        """Apply a committed Raft command: ``Put``, ``Delete`` or ``CompareAndSet``. Other commands are ignored."""
+        """Apply a committed command of :class:`ReplicatedKeyValue`. Other commands are ignored."""
         self._has_applied = True
         match command:
             case UserCommand({"Put": {"key": str(key), "value": value}}):
@@ -55,7 +62,16 @@ class KeyValueStore:
                 else:
                     self.values[key] = value
                 return True
+            case UserCommand({"orbit.Increment": {"key": str(key), "by": int(by)}}):
+                return self._increment(key, by)
         return None
+
+    def _increment(self, key: str, by: int) -> int:
+        stored = peek(self.values, key)
+        if stored is not None and type(stored) is not int:
+            raise NoInteger(Status.FAILED_PRECONDITION, f"its value is of type {type(stored).__name__}")
+        number = self.values[key] = (stored or 0) + by
+        return number
 
     def _check_known(self, command: UserCommand) -> None:
         """Raise :class:`EncodeError` for a command that :meth:`apply` would ignore. Raft calls this at a proposal."""
