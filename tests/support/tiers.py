@@ -81,7 +81,6 @@ TRANSPORTS = (
     "transports/raft/",
     "transports/test_transport_cost.py",
     "transports/transactions/",
-    "docs/test_raft_recipes.py",
     "interop/test_tonic",
     "rpc/client/load_balancing/test_health_checks.py",
     "rpc/client/test_attempt_timeouts.py",
