@@ -1,5 +1,6 @@
 """``transact(idempotency_key=)`` commits once, on every kind of participant."""
 
+import json
 import time
 
 import anyio
@@ -105,6 +106,16 @@ async def test_result_that_no_repetition_could_return_aborts(tmp_path, result):
         with pytest.raises(ConfigurationError, match="must return a JSON value"):
             await nodes["a"].transact(work, idempotency_key="order")
         assert await nodes.read("a", ANN) == [100]
+
+
+async def test_result_may_be_nested_as_deeply_as_any_json_value(tmp_path):
+    nested = json.loads("[" * 127 + "]" * 127)
+
+    async def work(transaction):
+        return nested
+
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        assert [await nodes["a"].transact(work, idempotency_key="order") for _ in range(2)] == [nested] * 2
 
 
 @pytest.mark.parametrize("is_appended", [False, True])

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import anyio
 import pytest
 
+from orbit_net._transports.raft.consensus import node_of
 from orbit_net.errors import TransactionAborted, TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key
 from orbit_net.observe import TransactionPhase, observe
@@ -91,6 +92,23 @@ async def test_hot_account_commits_every_concurrent_change_through_a_change_of_l
             await nodes[leader].transact([(BOB, "change", 1)])
             await nodes.nodes[leader].raft.transfer_leadership(nodes.nodes[follower].raft.node_id)
         assert await nodes.read("a", ANN) == [400]
+
+
+async def test_leader_evaluates_a_slow_batch_in_several_turns(tmp_path, monkeypatch):
+    monkeypatch.setattr("orbit_net._transports.raft.forwarding.intake._MAX_EVALUATION", -1)
+    applied = []
+
+    class Recording(Account):
+        def apply(self, balance, operation):
+            applied.append((operation.operation_data, node_of(nodes.nodes["a"].raft).driver.turns))
+            return balance
+
+    async with bank(tmp_path, "a", hosts={}, participants={"Account": Recording()}) as nodes:
+        async with anyio.create_task_group() as tasks:
+            for number in range(3):
+                tasks.start_soon(nodes["a"].transact, [(ANN, "change", number)])
+    assert sorted(number for number, _ in applied) == [0, 1, 2]
+    assert len({turn for _, turn in applied}) == 3
 
 
 CALLS = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -11,6 +12,7 @@ import anyio
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.raft.forwarding.messages import ForwardResponse
+from orbit_net._transports.raft.system.entries import MARK
 from orbit_net._transports.raft.system.evaluator import LeaderNotReady
 from orbit_net.errors import NotLeader, ProposalDropped
 
@@ -26,6 +28,9 @@ Reply: TypeAlias = "Callable[[ForwardResponse], None]"
 
 _MAX_SESSIONS: Final = 1_024
 """Sessions whose last response is kept. No copy of a request is in flight through so many restarts of members."""
+_MAX_EVALUATION: Final = 0.1
+"""Seconds for the system requests of one batch, which run a program's ``apply``. Longer turns would delay heartbeats
+until the followers of an ``EmbeddedNode`` start an election."""
 
 
 class ForwardIntake:
@@ -76,13 +81,16 @@ class ForwardIntake:
         reply(response)
 
     def _append_all(self, request: ForwardRequest, received_at: float) -> list[tuple[int, str]]:
+        """Append commands up to the first that must wait. The sender repeats all from there, in their order."""
         outcomes = []
-        try:
+        now = self._driver.timers.now
+        end = now() + _MAX_EVALUATION
+        with suppress(LeaderNotReady):
             for command, context in request.commands:
                 outcomes.append(self._append(command, context, received_at))
-        except LeaderNotReady:  # the sender repeats the rest too, which keeps their order
-            outcomes += [(0, "")] * (len(request.commands) - len(outcomes))
-        return outcomes
+                if command.startswith(MARK) and now() > end:
+                    break
+        return outcomes + [(0, "")] * (len(request.commands) - len(outcomes))
 
     def _append(self, command: bytes, context: Context, received_at: float) -> tuple[int, str]:
         core = self._driver.core

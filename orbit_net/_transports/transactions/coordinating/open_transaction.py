@@ -69,7 +69,7 @@ class Attempt:
         is_committing: Whether an abort is the transaction's own, and not an exception of the program's function.
         deadline: When the last attempt of the call may start.
         is_for_group: Whether a Raft group decides it, or None if that depends on operations that are yet to come.
-        key: Its idempotency key, and ``result`` the value for that key's receipt.
+        key: Its idempotency key, and ``result`` the JSON for that key's receipt.
     """
 
     is_function: bool = False
@@ -81,7 +81,7 @@ class Attempt:
     deadline: float = inf
     is_for_group: bool | None = None
     key: IdempotencyKey | None = None
-    result: Any = None
+    result: str | None = None
 
     @property
     def may_be_empty(self) -> bool:

@@ -96,7 +96,7 @@ class GroupAttempts(Attempts):
         try:
             return await super().run(function)
         except Repeated as repeated:
-            result: T = value_in(repeated.result)
+            result: T = read_own_json(value_in(repeated.result))
             return result
 
     def _before_commit(self, attempt: Attempt, result: Any) -> None:
@@ -210,15 +210,15 @@ def _described(operations: Sequence[TransactionOperation]) -> list[Any]:
     ]
 
 
-def _storable(result: Any) -> Any:
-    """Return a copy of a function's result. Raises :class:`ConfigurationError` unless a repetition could return it."""
+def _storable(result: Any) -> str:
+    """Return the JSON of a function's result. Raises :class:`ConfigurationError` unless a repetition could return it."""
     try:
-        copy = read_own_json(write_exact_keys(result))
+        text = write_exact_keys(result)
     except (TypeError, ValueError) as error:
         fault = str(error)
     else:
-        if copy == result:
-            return copy
+        if read_own_json(text) == result:
+            return text
         fault = "it would not come back from JSON as it is, as with a tuple in it"
     raise ConfigurationError(
         f"the transaction has aborted: with an idempotency_key, its function must return a JSON value, but {fault}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.core.effects import Effects
@@ -34,14 +34,14 @@ class Proposal:
 
     Args:
         epoch: The coordinator's epoch before the first Prepare.
-        key: The idempotency key, and ``value`` the function's result for its receipt.
+        key: The idempotency key, and ``value`` the JSON of the function's result for its receipt.
         operations: The operations on replicated actors.
         error: What the caller gets in place of the abort.
     """
 
     epoch: str | None
     key: IdempotencyKey | None = None
-    value: Any = None
+    value: str | None = None
     operations: list[TransactionOperation] = field(default_factory=list)
     error: Exception | None = None
     is_submitted: bool = False

@@ -48,10 +48,10 @@ class Repeated(Exception):
 def commit_request(
     operations: Iterable[TransactionOperation],
     decision: Decision | None = None,
-    value: Any = None,
+    value: str | None = None,
     states: Mapping[AddressableReference, str] = {},
 ) -> tuple[Any, ...]:
-    """Return the request to apply operations. ``value`` and the hosted actors' ``states`` go into its result."""
+    """Return the request to apply operations. Its result gets the JSON ``value``, and hosted actors' ``states``."""
     fields = [
         (*name_of(each.target_actor), each.operation_id, each.operation_type, each.data_text, each.compensation_text)
         for each in operations
@@ -59,9 +59,9 @@ def commit_request(
     return "commit", fields, decision, value, [(*name_of(actor), text) for actor, text in states.items()]
 
 
-def value_in(result: Any) -> Any:
-    """Return the ``value`` of a commit's request."""
-    return None if result is None else result[0]
+def value_in(result: Any) -> str:
+    """Return the ``value`` of a commit's request, which has had one."""
+    return str(result[0])
 
 
 def states_in(result: Any, actors: Iterable[AddressableReference]) -> dict[AddressableReference, str]:
