@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 import anyio
 from clusters.processes import Processes
 
-from orbit_net._actors.keyspace.member_list import number_of
+from orbit_net._operations.etcd.member_list import number_of
 from orbit_net._tools.cli.actors import invoke
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net.cli import main

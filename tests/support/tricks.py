@@ -48,7 +48,7 @@ CODE_OBJECTS = {
 
 EXCEPTION_TEXTS = {
     "_actors/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
-    "_actors/keyspace/forwarding.py": "recognises an error of etcd's API by its prefix",
+    "_operations/etcd/leader_route.py": "recognises an error of etcd's API by its prefix",
     "_actors/node/configuration/sources.py": "takes the line number from tomllib's error",
     "_transports/common/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
     "_transports/common/postgres/sockets.py": "recognises PyPy's plain RuntimeError for a failed TLS write",

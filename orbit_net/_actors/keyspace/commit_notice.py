@@ -31,7 +31,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._actors.keyspace.member_list import MemberList
+    from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net._transports.raft.node import RaftNode
     from orbit_net.client import OutgoingCall
 

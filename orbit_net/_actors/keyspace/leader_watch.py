@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import NO_LEADER, STOPPED
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._operations.etcd.errors import NO_LEADER, STOPPED
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,11 +13,9 @@ from orbit_net._actors.keyspace.config import KeyspaceConfig
 from orbit_net._actors.keyspace.core.changes import size_of
 from orbit_net._actors.keyspace.core.commands import encode_request
 from orbit_net._actors.keyspace.core.watches import Watches
-from orbit_net._actors.keyspace.forwarding import LeaderRoute
+from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
 from orbit_net._actors.keyspace.leader_watch import LeaderWatch
 from orbit_net._actors.keyspace.lessor import Lessor
-from orbit_net._actors.keyspace.member_list import MemberList
-from orbit_net._actors.keyspace.services.cluster import ClusterService
 from orbit_net._actors.keyspace.services.guard import Guard
 from orbit_net._actors.keyspace.services.key_value import KeyValueService
 from orbit_net._actors.keyspace.services.lease import LeaseService
@@ -27,6 +25,8 @@ from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
+from orbit_net._operations.etcd.cluster import ClusterService
+from orbit_net._operations.etcd.member_list import MemberList
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._transports.common.auth.cluster_security import tls_of
 from orbit_net._transports.common.silence import PeerKind, noticing_silence
@@ -165,10 +165,10 @@ class KeyspaceHost:
         self._members = MemberList(raft, addresses, "http" if tls is None else "https")
         notices = CommitNotices(raft, self._members)
         factory = ChannelFactory(settings=settings, tls=tls, connector=connector, interceptors=[notices.receive])
-        self.route = LeaderRoute(raft, keyspace, self._members, factory, notices)
+        self.route = KeyspaceRoute(raft, keyspace, self._members, factory, notices)
         guard, members, route = Guard(raft), self._members, self.route
         self.guard = guard
-        self.cluster = ClusterService(guard, raft, keyspace, route, members)
+        self.cluster = ClusterService(guard, raft, route, members)
         self.services: list[Service] = [
             KeyValueService(guard, keyspace, route, members, config.max_size),
             WatchService(guard, keyspace, self._watches, members, route, self._leader_watch, config.progress_interval),

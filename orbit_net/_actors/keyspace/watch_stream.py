@@ -12,11 +12,11 @@ import anyio
 import anyio.lowlevel
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import COMPACTED, STOPPED
 from orbit_net._actors.keyspace.core.mvcc import STEP
 from orbit_net._actors.keyspace.core.watches import Watch
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._operations.etcd.errors import COMPACTED, STOPPED
 from orbit_net.codec import Codec
 from orbit_net.proto.etcdserverpb import WatchResponse
 
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.keyspace.core.keyspace import Keyspace
     from orbit_net._actors.keyspace.core.watches import Watches
-    from orbit_net._actors.keyspace.forwarding import LeaderRoute
-    from orbit_net._actors.keyspace.member_list import MemberList
+    from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
+    from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net.proto.etcdserverpb import ResponseHeader, WatchCreateRequest, WatchRequest
     from orbit_net.proto.mvccpb import Event, KeyValue
     from orbit_net.server import ServerStream
@@ -57,7 +57,7 @@ class WatchStream:
         keyspace: Keyspace,
         watches: Watches,
         members: MemberList,
-        route: LeaderRoute,
+        route: KeyspaceRoute,
         progress_interval: float,
         denial: Callable[[bytes, bytes], str | None],
     ) -> None:

@@ -30,7 +30,6 @@ from orbit_net._actors.node.parts import info_of, new_parts, server_settings
 from orbit_net._actors.node.reach.monitor import ReachMonitor
 from orbit_net._actors.node.readiness import Readiness, Stage
 from orbit_net._actors.node.rebalancer import rebalance
-from orbit_net._actors.node.report import LinkStates
 from orbit_net._actors.node.schemas import check_schemas, schemas_of, watch_schemas
 from orbit_net._actors.node.shutdown import Shutdown
 from orbit_net._actors.node.state_service import StateService
@@ -45,6 +44,7 @@ from orbit_net._base.contracts import plain
 from orbit_net._base.extras import install_command
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import capable, instance
+from orbit_net._operations.traffic import LinkStates
 from orbit_net._rpc.server.background import jobs_of, serve_beside
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread

@@ -6,7 +6,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace.forwarding import LeaderRoute
+from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
 from orbit_net.errors import NotLeader, RpcError
 from orbit_net.proto.etcdserverpb import (
     Compare,
@@ -161,7 +161,7 @@ async def test_linearizability_check_detects_injected_stale_reads(monkeypatch):
     async def read_here(self, read, there):
         return self._members.sign(read())
 
-    monkeypatch.setattr(LeaderRoute, "read", read_here)
+    monkeypatch.setattr(KeyspaceRoute, "read", read_here)
     # In good times: outcomes that nobody knows would explain some of the old values.
     history, _ = await history_of(1, troubles=0)
     assert not all(map(is_linearizable, history.values()))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace.forwarding import SENT_ON
+from orbit_net._operations.etcd.leader_route import SENT_ON
 from orbit_net.errors import DecodeError, RpcError, StorageError
 from orbit_net.keyspace import Keyspace, KeyspaceConfig, KeyspaceServer, read_backup
 from orbit_net.model import NodeId

@@ -307,7 +307,7 @@ def notices(socket_folder, monkeypatch):
 @pytest.mark.parametrize(
     "arguments",
     [
-        ["orbit_net._actors.node.operator_service:OperatorServiceBase", "--listen=127.0.0.1:0"],
+        ["orbit_net._operations.service:OperatorServiceBase", "--listen=127.0.0.1:0"],
         ["support.bank_node:new_node", "--config=a.toml", "--json"],
         ["support.bank_node:new_node", "--config=a.toml", "--json", "--loop=trio"],
     ],

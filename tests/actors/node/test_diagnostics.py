@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.node.clock_check import clock_warnings
+from orbit_net._operations.clock_check import clock_warnings
 from orbit_net._tools.cli.cluster import watch
 from orbit_net.cli import main
 from orbit_net.interceptors import BearerAuthentication

@@ -14,7 +14,7 @@ from orbit_net._actors.homes.directory import HomeDirectory
 from orbit_net._actors.homes.encoding import view_to_proto
 from orbit_net._actors.homes.record import Record
 from orbit_net._actors.homes.store import RecordStore
-from orbit_net._actors.keyspace.member_list import number_of
+from orbit_net._operations.etcd.member_list import number_of
 from orbit_net._transports.common.wal import files
 from orbit_net._transports.transactions.placement.custody import Custody
 from orbit_net.cli import main
@@ -419,7 +419,7 @@ async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credent
         await nodes.ready("ab")
         await nodes.fill("a")
         assert await nodes.cli("members remove @ b", "a") == 0
-        monkeypatch.setattr("orbit_net._actors.node.operator_service._is_local", lambda peer: False)
+        monkeypatch.setattr("orbit_net._operations.service.is_local", lambda peer: False)
         view = view_to_proto(nodes["b"]._transactions.homes.core.view)
         async with Channel(nodes.at["a"]) as channel:
             stub = HomesServiceStub(channel)

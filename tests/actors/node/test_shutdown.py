@@ -7,7 +7,7 @@ from functools import partial
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace.forwarding import LeaderRoute
+from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
 from orbit_net._actors.node import rebalancer
 from orbit_net._tools.cli.cluster.node_screen import _facts
 from orbit_net.actors import Actor, stored_as
@@ -185,13 +185,13 @@ async def test_removed_member_takes_no_actors_until_it_is_added_again(tmp_path, 
 
 
 async def test_draining_follower_applies_and_answers_a_write_that_it_forwards(tmp_path, monkeypatch):
-    async def propose_late(route, request, there, propose=LeaderRoute.propose):
+    async def propose_late(route, request, there, propose=KeyspaceRoute.propose):
         if getattr(request, "key", None) == b"late":
             nodes.waiting.set()
             await eventually(lambda: follower.server._draining)
         return await propose(route, request, there)
 
-    monkeypatch.setattr(LeaderRoute, "propose", propose_late)
+    monkeypatch.setattr(KeyspaceRoute, "propose", propose_late)
     async with running("abc", tmp_path, **RAFT) as nodes:
         follower = next(node for node in nodes.values() if not node.raft.is_leader())
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import KEY_NOT_FOUND
-from orbit_net._actors.keyspace.core.key_range import bounds
 from orbit_net._actors.keyspace.core.mvcc import STEP
 from orbit_net._actors.keyspace.core.range_query import read_range
+from orbit_net._operations.etcd.errors import KEY_NOT_FOUND
+from orbit_net._operations.etcd.key_range import bounds
 from orbit_net.proto.etcdserverpb import (
     CompareCompareResult,
     CompareCompareTarget,

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.keyspace.core.commands import decode_request, is_request
-from orbit_net._actors.keyspace.core.errors import LEASE_NOT_FOUND
 from orbit_net._actors.keyspace.core.execution import Execution, complete
 from orbit_net._actors.keyspace.core.leases import Leases
 from orbit_net._actors.keyspace.core.mvcc import STEP, MvccStore
 from orbit_net._actors.keyspace.core.range_query import read_range
 from orbit_net._actors.keyspace.core.snapshot import read_parts, write_parts
 from orbit_net._base.public import set_module
+from orbit_net._operations.etcd.errors import LEASE_NOT_FOUND
 from orbit_net.errors import EncodeError
 from orbit_net.proto.etcdserverpb import (
     CompactionRequest,

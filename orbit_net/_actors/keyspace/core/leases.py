@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import LEASE_EXISTS, LEASE_NOT_FOUND
 from orbit_net._actors.keyspace.core.mvcc import STEP
+from orbit_net._operations.etcd.errors import LEASE_EXISTS, LEASE_NOT_FOUND
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator

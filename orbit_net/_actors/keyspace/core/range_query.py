@@ -5,7 +5,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._actors.keyspace.core.key_range import bounds
+from orbit_net._operations.etcd.key_range import bounds
 from orbit_net.proto.etcdserverpb import (
     RangeRequestSortOrder,
     RangeRequestSortTarget,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import (
+from orbit_net._operations.etcd.errors import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     KEY_NOT_FOUND,

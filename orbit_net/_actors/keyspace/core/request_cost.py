@@ -37,9 +37,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.key_range import bounds
 from orbit_net._actors.keyspace.core.range_query import keys_to_read
 from orbit_net._actors.keyspace.core.request_checks import operations_of
+from orbit_net._operations.etcd.key_range import bounds
 from orbit_net.proto.etcdserverpb import RangeRequest, TxnRequest
 from orbit_net.status import Status
 

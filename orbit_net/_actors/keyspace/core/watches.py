@@ -6,8 +6,8 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, TypeVar
 
 from orbit_net._actors.keyspace.core.changes import keys_of
-from orbit_net._actors.keyspace.core.key_range import bounds
 from orbit_net._actors.keyspace.core.mvcc import STEP
+from orbit_net._operations.etcd.key_range import bounds
 from orbit_net.proto.etcdserverpb import WatchCreateRequestFilterType
 from orbit_net.proto.mvccpb import Event, EventEventType, KeyValue
 

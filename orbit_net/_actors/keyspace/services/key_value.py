@@ -6,19 +6,19 @@ from typing import TYPE_CHECKING, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import NO_SPACE
-from orbit_net._actors.keyspace.core.key_range import bounds
 from orbit_net._actors.keyspace.core.request_checks import check_key, check_put, check_txn, operations_of
 from orbit_net._actors.keyspace.core.request_cost import OF_ANYONE, OF_CLIENTS, CostLimits, check_cost, check_parts
 from orbit_net._actors.keyspace.services.guard import Guarded
+from orbit_net._operations.etcd.errors import NO_SPACE
+from orbit_net._operations.etcd.key_range import bounds
 from orbit_net.proto.etcdserverpb.services import KvBase, KvStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from orbit_net._actors.keyspace.core.keyspace import Keyspace
-    from orbit_net._actors.keyspace.forwarding import LeaderRoute
-    from orbit_net._actors.keyspace.member_list import MemberList
+    from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
     from orbit_net._actors.keyspace.services.guard import Guard
+    from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net.proto.etcdserverpb import (
         CompactionRequest,
         CompactionResponse,
@@ -42,7 +42,7 @@ class KeyValueService(Guarded, KvBase):
     """Serves key reads and writes. They are linearizable, except ``serializable`` reads, which are local."""
 
     def __init__(
-        self, guard: Guard, keyspace: Keyspace, route: LeaderRoute, members: MemberList, max_size: int
+        self, guard: Guard, keyspace: Keyspace, route: KeyspaceRoute, members: MemberList, max_size: int
     ) -> None:
         super().__init__(guard)
         self.exposed = None if guard.security is not None else _EXPOSED

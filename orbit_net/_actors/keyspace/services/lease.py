@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import LEASE_TOO_LONG, TIMED_OUT
 from orbit_net._actors.keyspace.services.guard import Guarded
+from orbit_net._operations.etcd.errors import LEASE_TOO_LONG, TIMED_OUT
 from orbit_net._rpc.server.call import outside_stream_limit
 from orbit_net.proto.etcdserverpb import (
     LeaseGrantRequest,
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._actors.keyspace.core.keyspace import Keyspace
-    from orbit_net._actors.keyspace.forwarding import LeaderRoute
+    from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
     from orbit_net._actors.keyspace.lessor import Lessor
-    from orbit_net._actors.keyspace.member_list import MemberList
     from orbit_net._actors.keyspace.services.guard import Guard
+    from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net.client import CallOptions, Channel
     from orbit_net.proto.etcdserverpb import (
         LeaseGrantResponse,
@@ -50,7 +50,7 @@ class LeaseService(Guarded, LeaseBase):
         self,
         guard: Guard,
         keyspace: Keyspace,
-        route: LeaderRoute,
+        route: KeyspaceRoute,
         members: MemberList,
         lessor: Lessor,
         *,

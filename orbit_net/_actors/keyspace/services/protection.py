@@ -42,7 +42,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.etcd.client import end_of
-from orbit_net._actors.keyspace.core.key_range import overlaps
+from orbit_net._operations.etcd.key_range import overlaps
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:

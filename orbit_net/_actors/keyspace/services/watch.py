@@ -12,10 +12,10 @@ from orbit_net.proto.etcdserverpb.services import WatchBase
 if TYPE_CHECKING:
     from orbit_net._actors.keyspace.core.keyspace import Keyspace
     from orbit_net._actors.keyspace.core.watches import Watches
-    from orbit_net._actors.keyspace.forwarding import LeaderRoute
+    from orbit_net._actors.keyspace.forwarding import KeyspaceRoute
     from orbit_net._actors.keyspace.leader_watch import LeaderWatch
-    from orbit_net._actors.keyspace.member_list import MemberList
     from orbit_net._actors.keyspace.services.guard import Guard
+    from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net.proto.etcdserverpb import WatchRequest, WatchResponse
     from orbit_net.server import ServerStream
 
@@ -33,7 +33,7 @@ class WatchService(Guarded, WatchBase):
         keyspace: Keyspace,
         watches: Watches,
         members: MemberList,
-        route: LeaderRoute,
+        route: KeyspaceRoute,
         leader_watch: LeaderWatch,
         progress_interval: float,
     ) -> None:

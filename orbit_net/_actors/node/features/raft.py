@@ -29,13 +29,14 @@ from orbit_net._actors.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._actors.node.readiness import Stage
 from orbit_net._actors.node.store.backend import state_keys
 from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._operations.raft_report import raft_report
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net.errors import ConfigurationError, OrbitError, RaftError
 from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId, NodeStatus
-from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport, SnapshotHead
-from orbit_net.raft import DurableStorage, GrpcRaftTransport, MemoryStorage, RaftConsensus, RaftService, Role
+from orbit_net.proto.orbit.node import SnapshotHead
+from orbit_net.raft import DurableStorage, GrpcRaftTransport, MemoryStorage, RaftConsensus, RaftService
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
@@ -64,7 +65,6 @@ _REMOVED: Final = (
     "the node was removed from the cluster, and takes no actors: stop it, or add it with `orbit-net members add`"
 )
 _NOT_ADDED: Final = "the node waits to be added to the cluster, and takes no actors: see `orbit-net members add`"
-_ROLES: Final = {"pre-candidate": "candidate"}
 
 
 class RaftFeature(Feature):
@@ -257,32 +257,7 @@ class RaftFeature(Feature):
 
     def report(self, report: GetReportResponse) -> None:
         """Add the role, the indexes and the members."""
-        try:
-            status = self.raft.status()
-        except ConfigurationError:  # Raft has not loaded its log yet
-            return
-        own, membership = str(self.raft.node_id), status.membership
-        role = "learner" if own in membership.learners else status.role.value
-        matches = {**status.matches, own: status.last_index} if status.role is Role.LEADER else {}
-        addresses = self._parts.members.addresses()
-        report.raft = RaftReport(
-            role=_ROLES.get(role, role),
-            term=status.term,
-            leader="" if status.leader is None else NodeId.parse(status.leader).key,
-            last_index=status.last_index,
-            commit_index=status.commit,
-            applied_index=status.applied,
-            catching_up=not self._catch_up.is_done,
-            members=[
-                RaftMemberReport(
-                    node_id=NodeId.parse(name).key,
-                    votes=name in membership.voters,
-                    match_index=matches.get(name, 0),
-                    address=addresses.get(NodeId.parse(name), ""),
-                )
-                for name in sorted(membership.members)
-            ],
-        )
+        report.raft = raft_report(self.raft, self._parts.members.addresses(), catching_up=not self._catch_up.is_done)
 
     async def snapshot(self) -> tuple[SnapshotHead, Iterable[bytes]] | None:
         """Return a linearizable snapshot of the state machine, if this node is the leader."""

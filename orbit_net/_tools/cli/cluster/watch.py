@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._actors.node.clock_check import CALLER_TIME
 from orbit_net._base.aio.tasks import Signal
+from orbit_net._operations.clock_check import CALLER_TIME
 from orbit_net._tools.cli.connection import with_tls_hint
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.proto.orbit.node import GetReportRequest, ListTransactionsRequest

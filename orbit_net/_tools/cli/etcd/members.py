@@ -8,9 +8,9 @@ import anyio
 import typer
 
 from orbit_net._actors.homes.core import MEMORY, UNKNOWN, names
-from orbit_net._actors.keyspace.core.errors import BAD_URLS
 from orbit_net._actors.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._base.log.escape import printable
+from orbit_net._operations.etcd.errors import BAD_URLS
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_file
 from orbit_net._tools.cli.etcd.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate

@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.posix("loopback m
 def status_of(monkeypatch):
     """Return the result of ``orbit-net status``, from a machine that can reach all nodes."""
     clocks = SimpleNamespace(monotonic=anyio.current_time, time=time.time)
-    monkeypatch.setattr("orbit_net._actors.node.operator_service.time", clocks)
+    monkeypatch.setattr("orbit_net._operations.service.time", clocks)
     return lambda cluster, name: status._ask([cluster.address(name)], ConnectionOptions(plaintext=True), 0, 3.0)
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from orbit_net._actors.node.report import LinkStates
+from orbit_net._operations.traffic import LinkStates
 from orbit_net._tools.cli.cluster.cluster_screen import cluster_screen
 from orbit_net._tools.cli.cluster.node_list import NodeList
 from orbit_net._tools.cli.cluster.node_screen import node_screen

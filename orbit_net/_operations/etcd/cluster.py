@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import BAD_URLS, MEMBER_NOT_FOUND, NOT_LEARNER
-from orbit_net._actors.keyspace.member_list import number_of
-from orbit_net._actors.keyspace.services.guard import Guarded
 from orbit_net._base.aio.gather import gather
+from orbit_net._operations.etcd.errors import BAD_URLS, MEMBER_NOT_FOUND, NOT_LEARNER
+from orbit_net._operations.etcd.guard import GuardedService
+from orbit_net._operations.etcd.member_list import number_of
 from orbit_net._transports.raft.node import LoneFounder
 from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped
 from orbit_net.model import NodeId
@@ -31,10 +31,9 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from orbit_net._actors.keyspace.core.keyspace import Keyspace
-    from orbit_net._actors.keyspace.forwarding import LeaderRoute
-    from orbit_net._actors.keyspace.member_list import MemberList
-    from orbit_net._actors.keyspace.services.guard import Guard
+    from orbit_net._operations.etcd.guard import CallGuard
+    from orbit_net._operations.etcd.leader_route import LeaderRoute
+    from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net._transports.raft.node import RaftNode
     from orbit_net.client import Channel
     from orbit_net.proto.etcdserverpb import (
@@ -43,7 +42,6 @@ if TYPE_CHECKING:
         MemberPromoteRequest,
         MemberRemoveRequest,
         MemberUpdateRequest,
-        ResponseHeader,
     )
 
 
@@ -53,22 +51,21 @@ _CATCH_UP_TIMEOUT: Final = 60.0
 """Seconds that a new member may take to catch up before its promotion."""
 _QUERY_TIMEOUT: Final = 5.0
 """Timeout in seconds for querying a new member's name."""
-_START_EMPTY: Final = "if it is the right node, start it with an empty data folder and node.joins = true"
+_START_EMPTY: Final = (
+    "if it is the right node, start it with an empty data folder, and an OrbitNode with node.joins = true"
+)
 
 
-class ClusterService(Guarded, ClusterBase):
+class ClusterService(GuardedService, ClusterBase):
     """Lists, adds, removes, updates and promotes members.
 
     etcd identifies a new member by its URL, but Raft needs its name. So the node must already be running, and is
     queried for it. It has either no members, or the log with which it was removed from this cluster.
     """
 
-    def __init__(
-        self, guard: Guard, raft: RaftNode, keyspace: Keyspace, route: LeaderRoute, members: MemberList
-    ) -> None:
+    def __init__(self, guard: CallGuard, raft: RaftNode, route: LeaderRoute, members: MemberList) -> None:
         super().__init__(guard)
         self._raft = raft
-        self._keyspace = keyspace
         self._route = route
         self._members = members
         self.removal_objection: Callable[[NodeId], str | None] = lambda node: None
@@ -81,7 +78,7 @@ class ClusterService(Guarded, ClusterBase):
         confirmed = await self._confirm_addresses()
 
         def read() -> MemberListResponse:
-            return MemberListResponse(header=self._header(), members=self._members.describe(confirmed))
+            return MemberListResponse(header=self._route.header(), members=self._members.describe(confirmed))
 
         if not request.linearizable:
             return read()
@@ -104,9 +101,6 @@ class ClusterService(Guarded, ClusterBase):
             await gather(confirm, [(node,) for node in moved])
         return confirmed
 
-    def _header(self) -> ResponseHeader:
-        return self._members.header(self._keyspace.revision)
-
     async def member_add(self, request: MemberAddRequest) -> MemberAddResponse:
         """Add the node at the given address, and promote it once it has caught up."""
         self.check_operator()
@@ -117,7 +111,7 @@ class ClusterService(Guarded, ClusterBase):
             await _changed(self._raft.add_node(node, address, learner=request.is_learner, timeout=_CATCH_UP_TIMEOUT))
             members = await self._describe()
             member = next((member for member in members if member.id == number_of(node)), None)
-            return MemberAddResponse(header=self._header(), member=member, members=members)
+            return MemberAddResponse(header=self._route.header(), member=member, members=members)
 
         return await self._route.lead(
             here,
@@ -157,7 +151,7 @@ class ClusterService(Guarded, ClusterBase):
             if (objection := self.removal_objection(node)) is not None:
                 raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {objection}")
             await _changed(self._raft.remove_node(node))
-            return MemberRemoveResponse(header=self._header(), members=await self._describe())
+            return MemberRemoveResponse(header=self._route.header(), members=await self._describe())
 
         return await self._route.lead(
             here, lambda channel, options: ClusterStub(channel).member_remove(request, **options)
@@ -172,7 +166,7 @@ class ClusterService(Guarded, ClusterBase):
             await _changed(self._raft.move_node(self._find(request.id), address))
             members = await self._describe()
             _warn_if_shared(address, members)
-            return MemberUpdateResponse(header=self._header(), members=members)
+            return MemberUpdateResponse(header=self._route.header(), members=members)
 
         return await self._route.lead(
             here, lambda channel, options: ClusterStub(channel).member_update(request, **options)
@@ -189,7 +183,7 @@ class ClusterService(Guarded, ClusterBase):
                 raise GRPCError(*NOT_LEARNER)
             address = dict(membership.addresses).get(str(node), "")
             await _changed(self._raft.add_node(node, address, timeout=_CATCH_UP_TIMEOUT))
-            return MemberPromoteResponse(header=self._header(), members=await self._describe())
+            return MemberPromoteResponse(header=self._route.header(), members=await self._describe())
 
         return await self._route.lead(
             here,
@@ -213,7 +207,7 @@ def _warn_if_shared(address: str, members: list[Member]) -> None:
 
 
 async def _reported_name(channel: Channel) -> NodeId | None:
-    """Return the name in an ``OrbitNode``'s report, or None. An embedded key space has no report."""
+    """Return the name in a node's report, or None. A bare ``KeyspaceServer`` has no report."""
     try:
         report = await OperatorServiceStub(channel).get_report(GetReportRequest(), timeout=_QUERY_TIMEOUT)
     except OrbitError:

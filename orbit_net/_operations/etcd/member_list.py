@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.keyspace.core.errors import NOT_STARTED
+from orbit_net._operations.etcd.errors import NOT_STARTED
 from orbit_net._transports.raft.sending.grpc_transport import address_tables
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId

@@ -1,0 +1,109 @@
+"""``orbit.node.OperatorService`` as far as all nodes share it: its access rules, the report and the transactions."""
+
+from __future__ import annotations
+
+import time
+from abc import abstractmethod
+from typing import TYPE_CHECKING
+
+from orbit_net._operations.clock_check import CALLER_TIME, clock_warnings
+from orbit_net._transports.common.auth.cluster_security import trusts_loopback
+from orbit_net._transports.common.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
+from orbit_net.proto.orbit.node.services import OperatorServiceBase
+from orbit_net.security import MemberGate
+from orbit_net.server import current_call
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from orbit_net._operations.transactions import OpenTransactions
+    from orbit_net.model import NodeId
+    from orbit_net.net import Peer
+    from orbit_net.proto.orbit.node import (
+        GetReportRequest,
+        GetReportResponse,
+        ListTransactionsRequest,
+        ListTransactionsResponse,
+        ResolveTransactionRequest,
+        ResolveTransactionResponse,
+    )
+    from orbit_net.security import ClusterSecurity
+
+
+class CommonOperatorService(OperatorServiceBase):
+    """The base of a node's administration service. ``knows`` and ``listed`` test and list the cluster's members.
+
+    With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` callback checks each call, and a call that
+    changes something must come from a member of the cluster or, with ``trust_loopback``, from this machine. Without
+    it, there is no access control.
+    """
+
+    def __init__(
+        self,
+        own: NodeId,
+        knows: Callable[[NodeId], bool],
+        listed: Callable[[], Iterable[NodeId]],
+        security: ClusterSecurity | None,
+    ) -> None:
+        self._security = security
+        self._cluster_tls = security and security.tls
+        self._trusts_loopback = trusts_loopback(security)
+        self._gate = MemberGate(own, knows, security)
+        self._listed = listed
+        self._began = time.monotonic()
+
+    @property
+    def _uptime(self) -> float:
+        return time.monotonic() - self._began
+
+    @abstractmethod
+    async def _report(self, request: GetReportRequest) -> GetReportResponse:
+        """Return the node's current status."""
+
+    @abstractmethod
+    def _open_transactions(self) -> OpenTransactions:
+        """Return the node's transactions. Raises :class:`GRPCError` if it runs none."""
+
+    def check(self, *, changes: bool) -> None:
+        """Raise PERMISSION_DENIED unless the caller is authorised."""
+        check_authorized(self._gate, current_call())
+        if changes:
+            self.check_operator()
+
+    def check_operator(self) -> None:
+        """Raise PERMISSION_DENIED unless the caller may change the node."""
+        peer = current_call().peer
+        if not self.is_operator(peer):
+            reason = f"this operation requires {operator_requirement(self._security, peer)}"
+            raise self._gate.refusal(peer, reason)
+
+    def is_operator(self, peer: Peer) -> bool:
+        """Return whether a peer may change the node, and read the state of its actors."""
+        if self._trusts_loopback and is_local(peer):
+            return True
+        return self.is_member(peer)
+
+    def is_member(self, peer: Peer) -> bool:
+        """Return whether a peer is authenticated as a node of the cluster. Without security, any peer is."""
+        return any(is_member(self._gate, peer, node) for node in self._listed())
+
+    async def get_report(self, request: GetReportRequest) -> GetReportResponse:
+        """Return the node's current status."""
+        self.check(changes=False)
+        of_clock = clock_warnings(current_call().metadata.get(CALLER_TIME), time.time())  # before any wait
+        report = await self._report(request)
+        report.warnings += of_clock
+        return report
+
+    async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
+        """List the transactions that have not ended here."""
+        self.check(changes=False)
+        return self._open_transactions().list_transactions(request)
+
+    async def resolve_transaction(self, request: ResolveTransactionRequest) -> ResolveTransactionResponse:
+        """Commit or abort an in-doubt transaction.
+
+        Fails with NOT_FOUND if it is not in doubt here, and with FAILED_PRECONDITION if its coordinator responds.
+        """
+        self.check(changes=True)
+        return await self._open_transactions().resolve_transaction(request)
