@@ -155,7 +155,7 @@ class GroupMember(MemberDuties):
     def _report_difference(self, stored: Iterable[str]) -> None:
         _log.warning(
             "%s lists the voters %s, but its Raft group has %s. The list only founds a group: change the members with "
-            "raft.add_node() and raft.remove_node() on the leader, and keep peers and voters up to date",
+            "`orbit-net members`, or raft.add_node() and raft.remove_node(), and keep peers and voters up to date",
             self._topology.own,
             _listed(self._voters),
             _listed(stored),

@@ -21,6 +21,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.lone_group import LoneGroup
+from orbit_net._node.operator_service import EmbeddedOperatorService
 from orbit_net._node.peer_check import check_peer
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.topology import read_topology
@@ -61,7 +62,7 @@ class EmbeddedNode(Openable):
     """Transactions, Raft, invocation streams and health checks on one port, inside your program.
 
     It runs only the parts that you pass arguments for. Unlike the nodes of an :class:`OrbitNode` cluster, its peers may
-    be different programs, and it has no actor classes and no operator service.
+    be different programs, and it has no actor classes. The ``orbit-net`` command shows and changes its cluster.
 
     Entering the context returns once the node is listening. Leaving it hands over the Raft leadership and gives open
     calls 30 s, which a block that has raised or is cancelled does not wait for. If a log or the state machine fails,
@@ -172,7 +173,8 @@ class EmbeddedNode(Openable):
                 self._add_replication(claims, security)
         if invoke is not None:
             services.append(self._connection_service(invoke, security))
-        self.server: Server = NodeServer(services, topology, security, authenticate, self._step_aside)
+        self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
+        self.server: Server = NodeServer(services, topology, self._operator, security, authenticate, self._step_aside)
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
 
     def _add_transactions(
@@ -271,6 +273,7 @@ class EmbeddedNode(Openable):
             await self._group.open()
 
     async def _start_listening(self) -> None:
+        await self._operator.open()
         await self.server.open()
         try:
             await self.server.listen(self._listen, reuse_port=self._has_shared_log and hasattr(socket, "SO_REUSEPORT"))
@@ -338,6 +341,9 @@ class EmbeddedNode(Openable):
             await self._replication.placement.advance()
         self._check_running()
 
+    def _is_ready(self) -> bool:
+        return self.health.get(_READINESS) is ServingStatus.SERVING
+
     async def _become_ready(self) -> None:
         await anyio.lowlevel.checkpoint()
         if self._group is not None:
@@ -386,6 +392,7 @@ class EmbeddedNode(Openable):
 
     async def _step_aside(self) -> None:
         """Prepare to stop listening: send new clients elsewhere, and spare the peers an election."""
+        self._operator.is_stopping = True
         self.health.shut_down()
         if self._group is not None:
             await self._group.hand_over()
@@ -404,7 +411,7 @@ class EmbeddedNode(Openable):
 
     async def _aclose(self) -> None:
         raft = None if self._group is None else self._group.raft
-        parts = (self._tasks, self.server, raft, self._transactions)
+        parts = (self._tasks, self.server, self._operator, raft, self._transactions)
         await close_in_turn(self._leave, *(part.aclose for part in parts if part is not None))
 
     async def _leave(self) -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net._rpc.overload.shedding import is_essential
+from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._transports.common.auth.client_gate import ClientGate, proven_member, warn_of_trusted_loopback
 from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
 from orbit_net._transports.common.auth.member_gate import MemberGate
@@ -19,9 +19,11 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
     from datetime import timedelta
 
+    from orbit_net._node.operator_service import EmbeddedOperatorService
     from orbit_net._node.topology import Topology
     from orbit_net.interceptor import Interceptor
-    from orbit_net.net import TlsConfig
+    from orbit_net.model import NodeId
+    from orbit_net.net import Peer, TlsConfig
     from orbit_net.security import ClusterSecurity
     from orbit_net.server import ServerStream
 
@@ -29,15 +31,22 @@ if TYPE_CHECKING:
 
 GRACE: Final = 30.0
 """Seconds for the open calls before a stop, as in ``Server.serve``."""
+_OF_OPERATORS: Final = ("/orbit.node.OperatorService/", "/orbit.transactions.TransactionService/GetTransactionStatus")
+"""The methods that the command line calls, apart from those of etcd's API."""
 
 
 class NodeServer(Server):
-    """A server whose drain starts with ``step_aside()``, which still needs the peers' connections."""
+    """A server whose drain starts with ``step_aside()``, which still needs the peers' connections.
+
+    It also serves ``operator`` and the group's part of etcd's API. A program may replace those etcd services with its
+    own, such as the ones of a ``KeyspaceServer``.
+    """
 
     def __init__(
         self,
         services: Collection[Any],
         topology: Topology,
+        operator: EmbeddedOperatorService,
         security: ClusterSecurity | None,
         authenticate: Interceptor[Call] | None,
         step_aside: Callable[[], Awaitable[None]],
@@ -48,10 +57,56 @@ class NodeServer(Server):
                 "ClusterSecurity(secret=ClusterSecret(...)), or one with certificates"
             )
         check_uses_ca(security)
-        gates = [] if security is None else [_client_gate(topology, security, authenticate)]
-        super().__init__(services, tls=None if security is None else security.tls, interceptors=gates)
+        self._operator = operator
+        etcd = [] if operator.group_services is None else operator.group_services.services
+        self._etcd_methods = set(handlers_by_path(etcd))
+        gates = [] if security is None else [self._client_gate(topology.own, security, authenticate)]
+        super().__init__(
+            [*services, operator, *etcd], tls=None if security is None else security.tls, interceptors=gates
+        )
         self._step_aside = step_aside
         self._security = security
+
+    def add_service(self, service: Any) -> None:
+        """Serve one more service. A method of etcd's API replaces the node's own."""
+        paths = self._etcd_methods.intersection(handlers_by_path([service]))
+        replaced = {path: self._handlers.pop(path) for path in paths}
+        try:
+            super().add_service(service)
+        except ConfigurationError:
+            self._handlers.update(replaced)
+            raise
+        self._etcd_methods -= paths
+
+    def _client_gate(
+        self, own: NodeId, security: ClusterSecurity, authenticate: Interceptor[Call] | None
+    ) -> Interceptor[Call]:
+        if authenticate is not None:
+            warn_of_trusted_loopback(security)
+        elif security.authorize is None:
+            authenticate = self._reject_anonymous
+        members = self._operator.members
+        gate = MemberGate(own, members.is_peer, security)
+
+        def find_member(peer: Peer) -> NodeId | None:
+            return proven_member(gate, security, members.peers(), peer)
+
+        return ClientGate(own, find_member, authenticate)
+
+    async def _reject_anonymous(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
+        """Close the node's services to clients that have proved nothing, if the program has no rule for its clients."""
+        if call.peer.certificate is None and call.peer.identity is None and self._needs_credentials(call):
+            raise GRPCError(
+                Status.UNAUTHENTICATED,
+                "this node admits only authenticated callers. Present a certificate or the cluster secret (--cert or "
+                "--as-node), or let the node admit clients with authenticate= or security.authorize",
+            )
+        await proceed(call)
+
+    def _needs_credentials(self, call: Call) -> bool:
+        if call.method in self._etcd_methods or call.method.startswith(_OF_OPERATORS):
+            return not self._operator.is_operator(call.peer)
+        return call.method.startswith("/orbit.") and is_essential(call.method)
 
     def _cluster_tls(self) -> list[TlsConfig]:
         tls = None if self._security is None else self._security.tls
@@ -71,26 +126,3 @@ def check_identifies_nodes(security: ClusterSecurity | None) -> None:
             "security gives the nodes no means to authenticate: add secret=ClusterSecret(...), or give each node a "
             "certificate and set client_verification in its TlsConfig"
         )
-
-
-def _client_gate(
-    topology: Topology, security: ClusterSecurity, authenticate: Interceptor[Call] | None
-) -> Interceptor[Call]:
-    if authenticate is not None:
-        warn_of_trusted_loopback(security)
-    elif security.authorize is None:
-        authenticate = _reject_anonymous
-    members = MemberGate(topology.own, topology.addresses.__contains__, security)
-    return ClientGate(topology.own, partial(proven_member, members, security, topology.addresses), authenticate)
-
-
-async def _reject_anonymous(call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
-    """Close the transports to clients that have proved nothing, if the program has no rule for its clients."""
-    is_transport = call.method.startswith("/orbit.") and is_essential(call.method)
-    if is_transport and call.peer.certificate is None and call.peer.identity is None:
-        raise GRPCError(
-            Status.UNAUTHENTICATED,
-            "this node admits only authenticated callers. Present a certificate or the cluster secret, or let the node "
-            "admit clients with authenticate= or security.authorize",
-        )
-    await proceed(call)

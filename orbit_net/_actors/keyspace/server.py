@@ -26,12 +26,12 @@ from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._operations.etcd.cluster import ClusterService
+from orbit_net._operations.etcd.leader_route import forwarding_settings
 from orbit_net._operations.etcd.member_list import MemberList
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._transports.common.auth.cluster_security import tls_of
-from orbit_net._transports.common.silence import PeerKind, noticing_silence
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net.client import ChannelSettings, TransportConfig
+from orbit_net.client import TransportConfig
 from orbit_net.errors import OrbitError
 from orbit_net.proto.etcdserverpb import CompactionRequest
 
@@ -49,19 +49,8 @@ if TYPE_CHECKING:
     from orbit_net.server import Service
 
 
-_MAX_RESPONSE = 67_108_864
-"""Maximum size of a forwarded response from the leader, in bytes."""
 _PAUSE = 0.5
 """Seconds before a failed compaction is retried."""
-
-
-def _forwarding_settings(transport: TransportConfig) -> ChannelSettings:
-    """Return the settings of the channels to leaders. With gRPC's backoff they could stay down for minutes."""
-    between_nodes = transport.channel_settings()
-    settings = ChannelSettings(
-        max_receive_message=_MAX_RESPONSE, connect_timeout=between_nodes.connect_timeout, backoff=between_nodes.backoff
-    )
-    return noticing_silence(settings, PeerKind.ETCD, transport)
 
 
 @set_module("orbit_net.keyspace")
@@ -150,11 +139,8 @@ class KeyspaceHost:
         instance("config", config, KeyspaceConfig)
         instance("transport", transport, TransportConfig)
         config = config or KeyspaceConfig()
-        security = raft.recognition.security
-        settings = _forwarding_settings(transport or TransportConfig())
-        if security is not None:
-            settings = security.introduced(raft.node_id, settings)
-        tls = tls_of(security, tls)
+        settings = forwarding_settings(raft, transport or TransportConfig())
+        tls = tls_of(raft.recognition.security, tls)
         self._raft = raft
         self._keyspace = keyspace
         self._tasks = TaskOwner("a KeyspaceServer")

@@ -11,7 +11,8 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._operations.etcd.errors import LEADER_CHANGED, NO_LEADER, TIMED_OUT
 from orbit_net._operations.etcd.member_list import number_of
 from orbit_net._transports.common.directory.call_channels import CallChannels
-from orbit_net.client import CallOptions
+from orbit_net._transports.common.silence import PeerKind, noticing_silence
+from orbit_net.client import CallOptions, ChannelSettings
 from orbit_net.errors import (
     ConfigurationError,
     ConnectError,
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._transports.raft.node import RaftNode
-    from orbit_net.client import Channel
+    from orbit_net.client import Channel, TransportConfig
     from orbit_net.model import NodeId
     from orbit_net.proto.etcdserverpb import ResponseHeader
 
@@ -49,6 +50,18 @@ _PAUSE: Final = 0.05
 """Seconds between retries of a request that certainly was not executed."""
 _CONFIRM_TIMEOUT: Final = 0.5
 """Seconds for a member to respond at its configured address. Short, because usually that machine is gone."""
+_MAX_RESPONSE: Final = 67_108_864
+"""Maximum size of a forwarded response from the leader, in bytes."""
+
+
+def forwarding_settings(raft: RaftNode, transport: TransportConfig) -> ChannelSettings:
+    """Return the settings of a node's channels to leaders. With gRPC's backoff they could stay down for minutes."""
+    between_nodes, security = transport.channel_settings(), raft.recognition.security
+    settings = ChannelSettings(
+        max_receive_message=_MAX_RESPONSE, connect_timeout=between_nodes.connect_timeout, backoff=between_nodes.backoff
+    )
+    settings = noticing_silence(settings, PeerKind.ETCD, transport)
+    return settings if security is None else security.introduced(raft.node_id, settings)
 
 
 class LeaderRoute(Openable):

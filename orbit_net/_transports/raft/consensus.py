@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.failing_loops import checkpoint_failures
@@ -15,6 +15,7 @@ from orbit_net._transports.common.feature_settings import RaftConfig
 from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, encode_command
+from orbit_net._transports.raft.members.changes import node_named
 from orbit_net._transports.raft.node import RaftNode
 from orbit_net._transports.raft.storage.contract import check_storage
 from orbit_net._transports.raft.system_client import SystemClient
@@ -290,7 +291,7 @@ class RaftConsensus(Openable):
         """
         return await self._node.wait_leader(timeout)
 
-    async def transfer_leadership(self, target: NodeId | None = None, *, timeout: Timeout = None) -> None:
+    async def transfer_leadership(self, target: NodeId | str | None = None, *, timeout: Timeout = None) -> None:
         """Transfer leadership to ``target`` and wait until this node has stepped down (thesis §3.10).
 
         Without a target it picks the connected voter with the longest log, preferably one that is not restoring a
@@ -299,10 +300,21 @@ class RaftConsensus(Openable):
 
         Raises :class:`NotLeader`, or :class:`ProposalDropped` if ``target`` is not eligible or does not take over
         within an election timeout. This node then remains the leader.
-        """
-        await self._node.transfer_leadership(target, timeout=timeout)
 
-    async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
+        On an :class:`~orbit_net.node.EmbeddedNode`, any member may name a target, and the call returns once that is the
+        leader. The changes of members also work on any member there. All take a node's ID or its name.
+        """
+        # A group whose IDs are plain strings knows the target only by that string.
+        if target is not None and not (isinstance(self.node_id, str) and isinstance(target, str)):
+            target = self._named("target", target)
+        await self._node.changes.transfer_leadership(cast("NodeId | None", target), timeout=timeout)
+
+    def _named(self, argument: str, given: object) -> NodeId:
+        return node_named(argument, given, self.node_id, self.recognition.members)
+
+    async def add_node(
+        self, node_id: NodeId | str, address: str, *, learner: bool = False, timeout: Timeout = None
+    ) -> int:
         """Add a member and return the log index of the membership change.
 
         The node joins as a learner and is promoted once it has caught up (thesis §4.2.1), so it never delays a commit.
@@ -316,25 +328,27 @@ class RaftConsensus(Openable):
             timeout: Limit for each step; the default is ``proposal_timeout``.
 
         Raises:
-            NotLeader: This node is not the leader.
+            NotLeader: This node is not the leader. On an ``EmbeddedNode``: it has not reached a leader.
             ProposalDropped: The node is already a voter, or it persists no log and stays a learner.
             OutcomeUnknown: A step timed out. The node may be a learner; call this again to promote it.
             ConfigurationError: The transport rejects the address. Or this node has a durable log and only itself in
                 ``cluster_nodes``, so it would found a second cluster after a lost disk: restart it with ``[]``.
         """
-        return await self._node.add_node(node_id, address, learner=learner, timeout=timeout)
+        return await self._node.changes.add_node(
+            self._named("node_id", node_id), address, learner=learner, timeout=timeout
+        )
 
-    async def move_node(self, node_id: NodeId, address: str, *, timeout: Timeout = None) -> int:
+    async def move_node(self, node_id: NodeId | str, address: str, *, timeout: Timeout = None) -> int:
         """Change a member's address and return the log index of the change. Raises like :meth:`add_node`."""
-        return await self._node.move_node(node_id, address, timeout=timeout)
+        return await self._node.changes.move_node(self._named("node_id", node_id), address, timeout=timeout)
 
-    async def remove_node(self, node_id: NodeId, *, timeout: Timeout = None) -> int:
+    async def remove_node(self, node_id: NodeId | str, *, timeout: Timeout = None) -> int:
         """Remove a member and return the log index of the change. A leader that removes itself then steps down.
 
         Raises like :meth:`propose`. That is :class:`ProposalDropped` if no majority of the remaining voters responds
         within ``timeout``: without one, the change could be neither committed nor undone.
         """
-        return await self._node.remove_node(node_id, timeout=timeout)
+        return await self._node.changes.remove_node(self._named("node_id", node_id), timeout=timeout)
 
     # --- interface to the transport ----------------------------------------------------------------
 

@@ -21,7 +21,6 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.contracts import Method, implements
-from orbit_net._base.validation import instance
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
@@ -80,6 +79,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeQuery, OutcomeReport
     from orbit_net._transports.raft.forwarding.intake import Reply
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
+    from orbit_net._transports.raft.members.changes import GroupChanges
     from orbit_net._transports.raft.state_machine import AnyStateMachine, RaftEventHandler
     from orbit_net._transports.raft.storage.memory import Recovered, Storage
     from orbit_net._transports.raft.transport import MessageTransport, RaftTransport, UnaryTransport
@@ -209,6 +209,7 @@ class RaftNode:
         replies: Routes responses to the incoming calls that carried the requests.
         system: The group's own state. On the leader, ``evaluator`` turns requests for it into entries.
         support: Which members can apply those entries.
+        changes: Runs the program's changes of the members and the leader. By default that is this node.
     """
 
     def __init__(
@@ -245,6 +246,7 @@ class RaftNode:
         self.driver: Driver | None = None
         self.transport: MessageTransport | None = None
         self.checks_members = True
+        self.changes: GroupChanges = self
         self.witnesses: Collection[NodeId] | None = None
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self.leader_listeners = self._notifications.listeners
@@ -608,7 +610,6 @@ class RaftNode:
     @checkpoint_failures
     async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
         """Add a member and return the log index of the membership change."""
-        instance("node_id", node_id, NodeId, optional=False)
         name = str(node_id)
         driver = self.running()
         assert self._router is not None
@@ -695,7 +696,6 @@ class RaftNode:
     @checkpoint_failures
     async def remove_node(self, node_id: NodeId, *, timeout: Timeout = None) -> int:
         """Remove a member and return the log index of the change. A leader that removes itself then steps down."""
-        instance("node_id", node_id, NodeId, optional=False)
         name = str(node_id)
         driver = self.running()
         self._require_messages("change the members")

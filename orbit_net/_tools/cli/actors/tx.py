@@ -11,7 +11,7 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
 from orbit_net._tools.cli.encoding import argument_text
-from orbit_net._tools.cli.etcd.homes import ask_homes
+from orbit_net._tools.cli.etcd.homes import homes_of
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.parameters import Json, Target
@@ -20,6 +20,7 @@ from orbit_net._transports.transactions.resolving import has_committed
 from orbit_net.errors import DecodeError, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import (
+    GetReportRequest,
     ListTransactionsRequest,
     ListTransactionsResponse,
     OpenTransactionReport,
@@ -101,14 +102,23 @@ def outcome(target: Target, identity: Identity, connection: ConnectionOptions, *
     print(json_format.dumps(states) if json else printable(lines, "\n"))
 
 
+async def _cluster_of(target: str, connection: ConnectionOptions, coordinator: str) -> tuple[NodeId, dict[NodeId, str]]:
+    """Return the ID of the node named ``coordinator``, and the address of each node."""
+    async with any_member(target, connection) as channel:
+        if (homes := await homes_of(channel, connection)) is not None:
+            return homes.find(coordinator) or NodeId(coordinator, homes.view.node.namespace), homes.addresses
+        report = await OperatorServiceStub(channel, **connection.for_calls()).get_report(GetReportRequest())
+    addresses = {NodeId(member.node_id, report.namespace): member.address for member in report.members}
+    return NodeId(coordinator, report.namespace), addresses
+
+
 async def _outcomes(target: str, connection: ConnectionOptions, report: OpenTransactionReport) -> dict[str, str]:
-    homes = await ask_homes(target, connection)
-    coordinator = homes.find(report.coordinator) or NodeId(report.coordinator, homes.view.node.namespace)
+    coordinator, addresses = await _cluster_of(target, connection, report.coordinator)
     identity = TransactionIdConverter.to_proto(
         TransactionId(report.transaction_id, coordinator, report.created_at, report.log_id, report.number)
     )
     states = {}
-    for node, address in sorted(homes.addresses.items()):
+    for node, address in sorted(addresses.items()):
         try:
             async with any_member(address, connection) as channel:
                 stub = TransactionServiceStub(channel, **connection.for_calls())
@@ -187,7 +197,7 @@ def _ask(target: str, connection: ConnectionOptions, question: Callable[[Operato
         if error.status is not Status.UNIMPLEMENTED:
             raise
         raise CommandError(
-            f"{target} does not serve the 'tx' commands, which need an OrbitNode ({error.message}). "
+            f"{target} does not serve the 'tx' commands, which need an OrbitNode or an EmbeddedNode ({error.message}). "
             "On a TransactionNode, use "
             "service.in_doubt_transactions, service.resolve(), coordinator.unfinished and coordinator.refused_commits. "
             "In PostgreSQL, the view pg_prepared_xacts lists the votes of a PostgresParticipant, and the table "

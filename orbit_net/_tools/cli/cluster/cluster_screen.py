@@ -157,7 +157,7 @@ def _node_state(node: NodeFigures) -> Cell:
 def _unchecked(overview: Overview) -> Iterator[Row]:
     if len(overview.nodes) > 1:
         for node in overview.nodes:
-            if node.answers and node.cannot_reach is None:
+            if node.answers and node.cannot_reach is None and not node.embedded:
                 text = "does not check its connections to other nodes: it has a static directory"
                 yield Row([Cell(node.name), Cell(text)])
 

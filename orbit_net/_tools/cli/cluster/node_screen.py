@@ -85,6 +85,8 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
         yield "role", Cell(f"{raft.role} in term {raft.term}, leader {raft.leader or 'unknown'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))
         yield "log", Cell(f"{last} entries, {committed} committed, {applied} applied")
+    if report.embedded:
+        yield "counters", Cell("calls and ended transactions are counted only while the node is polled")
     if (found := report.transactions) is not None:
         text = f"{count(found.coordinated)} open, {count(found.committed)} committed, {count(found.aborted)} aborted"
         yield "transactions", Cell(text)

@@ -53,6 +53,8 @@ class NodeFigures:
     """Whether it has withdrawn because the other nodes cannot connect to it. None if it does not check that."""
     cannot_reach: Sequence[str] | None = None
     """The peers to which its connections fail, whether they run or not. None if it does not check that."""
+    embedded: bool = False
+    """Whether it is an ``EmbeddedNode``."""
     cut_off: bool = False
     """Whether it is a member of a Raft cluster whose leader it has no contact with."""
     slow_turns: Sequence[str] = ()
@@ -151,6 +153,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         phase=phase_name(report.phase),
         not_ready=report.not_ready,
         serves=serves(report),
+        embedded=report.embedded,
         cut_off=is_cut_off(report, leading),
         slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
         degraded=report.degraded,

@@ -44,6 +44,10 @@ app = typer.Typer(no_args_is_help=True, help="Read, write and watch the keys of 
 
 Key = Annotated[str, typer.Argument(metavar="KEY", show_default=False)]
 """The type of the parameter ``name``; the connection has a ``key`` of its own."""
+_NEEDS: Final = (
+    "get, put and del need a key space or an EmbeddedNode whose state_machine is a KeyValueStore; txn and watch need "
+    "the key space of an OrbitNode, a KeyspaceServer or etcd"
+)
 _COMPARE: Final = re.compile(r'(\w+)\((?:"((?:[^"\\]|\\.)*)"|([^()"]+))\)\s*(=|!=|<|>)\s*(?:"((?:[^"\\]|\\.)*)"|(\S+))')
 _RESULTS: Final = {
     "=": CompareCompareResult.EQUAL,
@@ -175,7 +179,7 @@ def put(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Write a key. Without VALUE, the value is read from standard input.
+    """Write a key. Without VALUE, the value is read from standard input. For an EmbeddedNode it is JSON.
 
     Example::
 
@@ -272,12 +276,12 @@ def watch(
 
 
 async def _ask(method: str, target: str, request: Any, connection: ConnectionOptions) -> Any:
-    async with any_member(target, connection) as channel:
+    async with any_member(target, connection, needs=_NEEDS) as channel:
         return await getattr(KvStub(channel, **connection.for_calls()), method)(request)
 
 
 async def _watch(target: str, wanted: WatchCreateRequest, connection: ConnectionOptions, json: bool) -> None:
-    async with any_member(target, connection) as channel:
+    async with any_member(target, connection, needs=_NEEDS) as channel:
         options = connection.for_calls()
         # Without this, a watch on a partitioned member would stay silent instead of failing.
         options["metadata"] = [*(options["metadata"] or ()), ("hasleader", "true")]

@@ -15,7 +15,7 @@ from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_file
 from orbit_net._tools.cli.etcd.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
 from orbit_net._tools.cli.etcd.output import print_json
-from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member, find_member, members_of
+from orbit_net._tools.cli.etcd.session import NEEDS_GROUP, ClusterTarget, any_member, find_member, members_of
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json, Target
 from orbit_net.errors import RpcError
@@ -63,7 +63,7 @@ def show(target: ClusterTarget, *, connection: ConnectionOptions, json: Json = F
 
 
 async def _list(target: str, connection: ConnectionOptions) -> MemberListResponse:
-    async with any_member(target, connection) as channel:
+    async with any_member(target, connection, needs=NEEDS_GROUP) as channel:
         return await ClusterStub(channel, **connection.for_calls()).member_list(MemberListRequest())
 
 
@@ -78,8 +78,8 @@ def add(
 ) -> None:
     """Add a member.
 
-    Start an orbit_net node first, with node.joins = true. This command waits until it has caught up and become a voter.
-    An etcd member is started after this command.
+    Start an orbit_net node first, with an empty folder, and an OrbitNode with node.joins = true. This command waits
+    until it has caught up and become a voter. An etcd member is started after this command.
 
     Example::
 
@@ -93,7 +93,7 @@ def add(
 
 
 async def _add(target: str, request: MemberAddRequest, connection: ConnectionOptions) -> MemberAddResponse:
-    async with any_member(target, connection) as channel:
+    async with any_member(target, connection, needs=NEEDS_GROUP) as channel:
         try:
             return await ClusterStub(channel, **connection.for_calls()).member_add(request)
         except RpcError as error:
@@ -141,7 +141,7 @@ async def _remove(
     target: str, name: str, removal: Removal, connection: ConnectionOptions
 ) -> tuple[int, MemberRemoveResponse] | None:
     """Return the member's ID and Raft's response; None if there is no member to remove from Raft."""
-    async with any_member(target, connection) as channel:
+    async with any_member(target, connection, needs=NEEDS_GROUP) as channel:
         homes = await homes_of(channel, connection)
         members = await members_of(channel, connection) if homes is None or homes.keyspace else []
         sharded = None if homes is None else await find_shards(homes, connection)

@@ -7,7 +7,7 @@ import typer
 
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.output import print_json
-from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member, find_member, leader, members_of
+from orbit_net._tools.cli.etcd.session import NEEDS_GROUP, ClusterTarget, any_member, find_member, leader, members_of
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import RpcError
 from orbit_net.proto.etcdserverpb import MoveLeaderRequest, MoveLeaderResponse
@@ -38,7 +38,7 @@ def run(
 
 
 async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[int, int, MoveLeaderResponse]:
-    async with any_member(target, connection) as channel:
+    async with any_member(target, connection, needs=NEEDS_GROUP) as channel:
         member = find_member(await members_of(channel, connection), name)
         async with leader(channel, connection) as (leading, before):
             request = MoveLeaderRequest(target_id=member.id)

@@ -9,10 +9,12 @@ import anyio
 import typer
 
 from orbit_net._tools.cli.connection import connect, open_channel
-from orbit_net._tools.cli.failure import CommandError
+from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._transports.common.silence import PeerKind
+from orbit_net.errors import RpcError
 from orbit_net.proto.etcdserverpb import MemberListRequest, StatusRequest
 from orbit_net.proto.etcdserverpb.services import ClusterStub, MaintenanceStub
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -26,6 +28,11 @@ _ELECTION_WAIT: Final = 3.0
 _POLL: Final = 0.05
 """Seconds between requests during that wait. An undisputed election takes only a few round trips."""
 
+NEEDS_GROUP: Final = (
+    "it needs an EmbeddedNode that is a member of a Raft group, an OrbitNode with the key space, or etcd"
+)
+"""What the commands for the members and the leader need."""
+
 ClusterTarget = Annotated[
     str, typer.Argument(metavar="TARGET", help="A member, or a comma-separated list to try in order.")
 ]
@@ -33,8 +40,13 @@ ClusterTarget = Annotated[
 
 
 @asynccontextmanager
-async def any_member(targets: str, connection: ConnectionOptions, **more: Any) -> AsyncIterator[Channel]:
-    """Yield a channel to the first reachable one of ``targets``. Raises :class:`CommandError` if there is none."""
+async def any_member(
+    targets: str, connection: ConnectionOptions, *, needs: str | None = None, **more: Any
+) -> AsyncIterator[Channel]:
+    """Yield a channel to the first reachable one of ``targets``. Raises :class:`CommandError` if there is none.
+
+    ``needs`` says which servers have the methods that the block calls, for the error if this one does not.
+    """
     reasons = []
     for target in filter(None, targets.split(",")):
         async with open_channel(target, connection, peer=PeerKind.ETCD, **more) as channel:
@@ -43,7 +55,13 @@ async def any_member(targets: str, connection: ConnectionOptions, **more: Any) -
             except CommandError as error:
                 reasons.append(str(error))
                 continue
-            yield channel
+            try:
+                yield channel
+            except RpcError as error:
+                if needs is None or error.status is not Status.UNIMPLEMENTED:
+                    raise
+                text = f"{target} does not serve this command: {needs} ({error.message})"
+                raise CommandError(text, RPC_STATUS + error.status.value) from None
             return
     raise CommandError("; ".join(reasons) or "TARGET names no member")
 

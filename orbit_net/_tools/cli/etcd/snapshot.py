@@ -44,7 +44,8 @@ def save(target: ClusterTarget, file: File, *, connection: ConnectionOptions, js
 
 async def _save(target: str, file: Path, connection: ConnectionOptions) -> int:
     size = 0
-    async with any_member(target, connection) as channel:
+    needs = "it needs the key space of an OrbitNode, a KeyspaceServer or etcd"
+    async with any_member(target, connection, needs=needs) as channel:
         with replacing(file) as writing, Progress("saving") as progress:
             async for piece in MaintenanceStub(channel, **connection.for_calls()).snapshot(SnapshotRequest()):
                 size += writing.write(piece.blob)

@@ -16,6 +16,8 @@ from orbit_net.server import ServerStream, Service
 from . import (
     AcceptLossRequest,
     BackupRequest,
+    ChangeGroupRequest,
+    ChangeGroupResponse,
     CheckSchemaRequest,
     CheckSchemaResponse,
     DrainRequest,
@@ -217,6 +219,18 @@ class OperatorServiceStub(Stub):
             "/orbit.node.OperatorService/Drain", request, DrainResponse, request_type=DrainRequest, **options
         )
 
+    def change_group(
+        self, request: ChangeGroupRequest, **options: Unpack[CallOptions]
+    ) -> UnaryCall[ChangeGroupResponse]:
+        """Changes the Raft group of an `EmbeddedNode`, for the program of another member. Only the leader accepts it."""
+        return self._unary_unary(
+            "/orbit.node.OperatorService/ChangeGroup",
+            request,
+            ChangeGroupResponse,
+            request_type=ChangeGroupRequest,
+            **options,
+        )
+
 
 class OperatorServiceBase(Service):
     """The service for operators. The node's security settings decide who may call it."""
@@ -239,6 +253,10 @@ class OperatorServiceBase(Service):
         """Starts a graceful shutdown, as SIGTERM does. Responds once it has started."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.OperatorService/Drain is not implemented")
 
+    async def change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:
+        """Changes the Raft group of an `EmbeddedNode`, for the program of another member. Only the leader accepts it."""
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.OperatorService/ChangeGroup is not implemented")
+
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handler of each route."""
         return {
@@ -259,6 +277,9 @@ class OperatorServiceBase(Service):
             ),
             "/orbit.node.OperatorService/Drain": Handler(
                 self._unary_unary(self.drain), Cardinality.UNARY_UNARY, DrainRequest, DrainResponse
+            ),
+            "/orbit.node.OperatorService/ChangeGroup": Handler(
+                self._unary_unary(self.change_group), Cardinality.UNARY_UNARY, ChangeGroupRequest, ChangeGroupResponse
             ),
         }
 

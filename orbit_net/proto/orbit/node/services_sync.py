@@ -13,6 +13,8 @@ from orbit_net.sync import ClientStream, ResponseStream, Stub
 from . import (
     AcceptLossRequest,
     BackupRequest,
+    ChangeGroupRequest,
+    ChangeGroupResponse,
     CheckSchemaRequest,
     CheckSchemaResponse,
     DrainRequest,
@@ -133,6 +135,16 @@ class OperatorServiceStub(Stub):
         """Starts a graceful shutdown, as SIGTERM does. Responds once it has started."""
         return self._unary_unary(
             "/orbit.node.OperatorService/Drain", request, DrainResponse, request_type=DrainRequest, **options
+        )
+
+    def change_group(self, request: ChangeGroupRequest, **options: Unpack[CallOptions]) -> ChangeGroupResponse:
+        """Changes the Raft group of an `EmbeddedNode`, for the program of another member. Only the leader accepts it."""
+        return self._unary_unary(
+            "/orbit.node.OperatorService/ChangeGroup",
+            request,
+            ChangeGroupResponse,
+            request_type=ChangeGroupRequest,
+            **options,
         )
 
 

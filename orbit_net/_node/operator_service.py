@@ -1,0 +1,145 @@
+"""An embedded node's ``orbit.node.OperatorService``, which also owns its other services for the command line."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from grpclib.exceptions import GRPCError
+
+import orbit_net
+from orbit_net._base.aio.lifecycle import close_in_turn
+from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._node.members import Members
+from orbit_net._operations.service import CommonOperatorService
+from orbit_net._rpc.overload.pacer import current_pacer
+from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, NodePhase, TransactionReport
+from orbit_net.server import current_call
+from orbit_net.status import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from orbit_net._node.group import GroupMember
+    from orbit_net._node.group_services import GroupServices
+    from orbit_net._node.topology import Topology
+    from orbit_net._node.traffic import TrafficMeter
+    from orbit_net._operations.transactions import OpenTransactions
+    from orbit_net.proto.orbit.node import (
+        ChangeGroupRequest,
+        ChangeGroupResponse,
+        DrainRequest,
+        DrainResponse,
+        GetReportRequest,
+    )
+    from orbit_net.security import ClusterSecurity
+    from orbit_net.transactions import TransactionNode
+
+_NO_LOG: Final = "the node cannot reach its shared log"
+_STARTING: Final = "the node is starting"
+_STOPPING: Final = "the node is shutting down"
+
+
+class EmbeddedOperatorService(CommonOperatorService):
+    """The operator's view of a node. ``is_ready`` returns whether its health name ``readiness`` is SERVING.
+
+    Attributes:
+        members: The nodes of the cluster.
+        group_services: The services of its Raft group, if it has one.
+        is_stopping: Set it when the node starts to shut down.
+    """
+
+    def __init__(
+        self,
+        topology: Topology,
+        security: ClusterSecurity | None,
+        transactions: TransactionNode | None,
+        group: GroupMember | None,
+        is_ready: Callable[[], bool],
+    ) -> None:
+        self.members = Members(topology, group)
+        super().__init__(topology.own, self.members.includes, self.members.addresses, security)
+        self.is_stopping = False
+        self._topology = topology
+        self._transactions = transactions
+        self._is_ready = is_ready
+        self._tasks = TaskOwner("a node's operator service")
+        self._meter: TrafficMeter | None = None
+        self.group_services: GroupServices | None = None
+        if group is not None:
+            from orbit_net._node import group_services  # noqa: PLC0415 - only if used
+
+            self.group_services = group_services.GroupServices(group, topology, self.check_operator)
+
+    async def open(self) -> None:
+        """Prepare to serve calls."""
+        await self._tasks.open()
+        if self.group_services is not None:
+            await self.group_services.route.open()
+
+    async def aclose(self) -> None:
+        """Stop counting, and close the connections to the leader."""
+        if self._meter is not None:
+            self._meter.close()
+        routes = [] if self.group_services is None else [self.group_services.route.aclose]
+        await close_in_turn(*routes, self._tasks.aclose)
+
+    async def _report(self, request: GetReportRequest) -> GetReportResponse:
+        own, addresses = self._topology.own, self.members.addresses()
+        is_ready = self._is_ready()
+        report = GetReportResponse(
+            node_id=own.key,
+            namespace=own.namespace,
+            version=orbit_net.__version__,
+            address=str(self._topology.addresses[own]),
+            uptime=self._uptime,
+            phase=NodePhase.DRAINING if self.is_stopping else NodePhase.SERVING,
+            not_ready=[] if is_ready else [self._why_not_ready()],
+            serves=is_ready,
+            warnings=current_pacer().warnings(),
+            members=[MemberReport(node_id=node.key, address=at, status="ACTIVE") for node, at in addresses.items()],
+            transactions=None if self._transactions is None else TransactionReport(),
+            embedded=True,
+        )
+        self._traffic().report(report)
+        if self._transactions is not None:
+            self._open_transactions().report(report)
+        if self.group_services is not None:
+            report.raft = self.group_services.report(addresses, is_ready=is_ready)
+        return report
+
+    def _why_not_ready(self) -> str:
+        if self.is_stopping:
+            return _STOPPING
+        if self.group_services is not None:
+            return self.group_services.why_not_ready()
+        has_no_log = self._transactions is not None and not self._transactions.coordinator.serving
+        return _NO_LOG if has_no_log else _STARTING
+
+    def _traffic(self) -> TrafficMeter:
+        if self._meter is None:
+            from orbit_net._node import traffic  # noqa: PLC0415 - only if used
+
+            self._meter = traffic.TrafficMeter(self._tasks)
+        return self._meter
+
+    def _open_transactions(self) -> OpenTransactions:
+        if self._transactions is None:
+            text = f"{self._topology.own.key} runs no transactions: it has neither participants nor hosts"
+            raise GRPCError(Status.FAILED_PRECONDITION, text)
+        from orbit_net._operations import transactions  # noqa: PLC0415 - only if used
+
+        return transactions.OpenTransactions(self._transactions)
+
+    async def change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:
+        """Run a change for the program of another member. As on that node, ``authorize`` does not see it."""
+        peer = current_call().peer
+        if not self.is_member(peer):
+            raise self._gate.refusal(peer, "only a member of the cluster may forward a change of the Raft group")
+        if self.group_services is None:
+            raise GRPCError(Status.FAILED_PRECONDITION, f"{self._topology.own.key} does not run Raft")
+        return await self.group_services.changes.serve(request)
+
+    async def drain(self, request: DrainRequest) -> DrainResponse:
+        """Refuse, because the node's lifetime is that of a block in the program."""
+        self.check(changes=True)
+        raise GRPCError(Status.FAILED_PRECONDITION, "an EmbeddedNode stops with its program: send that SIGTERM")
