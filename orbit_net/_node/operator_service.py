@@ -13,7 +13,6 @@ from orbit_net._node.members import Members
 from orbit_net._operations.service import CommonOperatorService
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, NodePhase, TransactionReport
-from orbit_net.server import current_call
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -130,13 +129,9 @@ class EmbeddedOperatorService(CommonOperatorService):
 
         return transactions.OpenTransactions(self._transactions)
 
-    async def change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:
-        """Run a change for the program of another member. As on that node, ``authorize`` does not see it."""
-        peer = current_call().peer
-        if not self.is_member(peer):
-            raise self._gate.refusal(peer, "only a member of the cluster may forward a change of the Raft group")
+    async def _change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:
         if self.group_services is None:
-            raise GRPCError(Status.FAILED_PRECONDITION, f"{self._topology.own.key} does not run Raft")
+            return await super()._change_group(request)
         return await self.group_services.changes.serve(request)
 
     async def drain(self, request: DrainRequest) -> DrainResponse:

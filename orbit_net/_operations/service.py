@@ -6,12 +6,15 @@ import time
 from abc import abstractmethod
 from typing import TYPE_CHECKING
 
+from grpclib.exceptions import GRPCError
+
 from orbit_net._operations.clock_check import CALLER_TIME, clock_warnings
 from orbit_net._transports.common.auth.cluster_security import trusts_loopback
 from orbit_net._transports.common.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
 from orbit_net.proto.orbit.node.services import OperatorServiceBase
 from orbit_net.security import MemberGate
 from orbit_net.server import current_call
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -20,6 +23,8 @@ if TYPE_CHECKING:
     from orbit_net.model import NodeId
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import (
+        ChangeGroupRequest,
+        ChangeGroupResponse,
         GetReportRequest,
         GetReportResponse,
         ListTransactionsRequest,
@@ -94,6 +99,16 @@ class CommonOperatorService(OperatorServiceBase):
         report = await self._report(request)
         report.warnings += of_clock
         return report
+
+    async def change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:
+        """Run a change for the program of another member. As on that node, ``authorize`` does not see it."""
+        peer = current_call().peer
+        if not self.is_member(peer):
+            raise self._gate.refusal(peer, "only a member of the cluster may forward a change of the Raft group")
+        return await self._change_group(request)
+
+    async def _change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:
+        raise GRPCError(Status.FAILED_PRECONDITION, "this node is no EmbeddedNode with a Raft group")
 
     async def list_transactions(self, request: ListTransactionsRequest) -> ListTransactionsResponse:
         """List the transactions that have not ended here."""

@@ -63,7 +63,12 @@ async def test_peers_use_every_part_and_an_anonymous_client_only_checks_health(t
             ),
             await status_of(OperatorServiceStub(channel).drain(DrainRequest())),
         ]
-    assert statuses == [Status.UNAUTHENTICATED, Status.UNAUTHENTICATED, Status.PERMISSION_DENIED, Status.UNIMPLEMENTED]
+    assert statuses == [
+        Status.UNAUTHENTICATED,
+        Status.UNAUTHENTICATED,
+        Status.PERMISSION_DENIED,
+        Status.UNAUTHENTICATED,
+    ]
 
 
 async def test_client_invokes_with_a_token():

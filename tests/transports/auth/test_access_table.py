@@ -173,6 +173,7 @@ TABLE = [
     ("orbit.consensus.RaftConsensus/InstallSnapshot", members, snapshot),
     *rows("orbit.node.OperatorService", authorized, "GetReport ListTransactions"),
     *rows("orbit.node.OperatorService", operators, "ResolveTransaction Drain"),
+    *rows("orbit.node.OperatorService", members, "ChangeGroup"),
     *rows("orbit.node.StateService", operators, "ListActors GetState RepairState CheckSchema MigrateState"),
     *rows("orbit.node.HomesService", authorized, "GetHomes"),
     *rows("orbit.node.HomesService", operators, "HandOver AcceptLoss Backup"),

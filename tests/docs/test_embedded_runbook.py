@@ -1,0 +1,160 @@
+"""Each procedure of the runbook for an embedded group, run by the page's commands against its program, with security.
+
+To add a procedure, write its section, and a function with ``@procedure(TITLE)``. They run in the order of this file.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from support.embedded_nodes import peers_named
+from support.timeouts import HANG
+
+pytestmark = [pytest.mark.once, pytest.mark.slow, pytest.mark.posix("the page's commands are for a POSIX shell")]
+
+PAGE = (Path(__file__).parents[2] / "docs/operations/embedded-runbook.md").read_text("utf-8")
+PROGRAM = re.search(r"```py\n(.*?)```", PAGE, re.DOTALL)[1]
+SECTIONS = {
+    section.partition("\n")[0]: [
+        line.strip() for block in re.findall(r"```sh\n(.*?)\n *```", section, re.DOTALL) for line in block.splitlines()
+    ]
+    for section in PAGE.split("\n## ")[1:]
+}
+PROCEDURES = {}
+
+
+def procedure(title):
+    return lambda function: PROCEDURES.setdefault(title, function)
+
+
+class Operator:
+    """Runs commands in ``folder``, with loopback ports for the page's addresses. Nodes b and d run on trio."""
+
+    def __init__(self, folder, cleanup):
+        self.folder = folder
+        self.nodes = {}
+        self.commands = []
+        self.values = {}
+        """What the group has acknowledged."""
+        self._cleanup = cleanup
+        self._addresses = peers_named(*"abcd")
+        self._environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+        on_backend = "anyio.run(main, backend='trio' if os.environ['NODE'] in 'bd' else 'asyncio')"
+        (folder / "app.py").write_text(PROGRAM.replace("anyio.run(main)", on_backend), "utf-8")
+
+    def next(self, count=1):
+        """Run the next commands of the section, and return the output of the last."""
+        return [self.run(self.commands.pop(0)) for _ in range(count)][-1]
+
+    def run(self, line):
+        line = re.sub(r"10\.0\.0\.(\d):7300", lambda found: self._addresses["abcd"[int(found[1]) - 1]], line)
+        if exported := re.match(r"export (\w+)=", line):
+            self._environment[exported[1]] = self._shell(f'{line}; printf %s "${exported[1]}"')
+        elif started := re.fullmatch(r"NODE=(\w) python app\.py", line):
+            self.start(started[1])
+        else:
+            return self._shell(line)
+        return ""
+
+    def _shell(self, line):
+        options = {"cwd": self.folder, "env": self._environment, "capture_output": True, "encoding": "utf-8"}
+        done = subprocess.run(["sh", "-c", line], timeout=4 * HANG, check=False, **options)
+        if done.returncode:
+            raise RuntimeError(f"{line} exited with {done.returncode}: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def ask(self, command, name, arguments=""):
+        return self.run(f"orbit-net {command} --plaintext --as-node {name} {self._addresses[name]} {arguments}")
+
+    def start(self, name):
+        process = subprocess.Popen([sys.executable, "app.py"], cwd=self.folder, env={**self._environment, "NODE": name})
+        self.nodes[name] = self._cleanup.enter_context(process)
+        self._cleanup.callback(process.kill)
+
+    def stop(self, name):
+        process = self.nodes.pop(name)
+        process.terminate()
+        assert process.wait(4 * HANG) == 0
+
+    def lose_disk(self, name):
+        process = self.nodes.pop(name)
+        process.kill()
+        process.wait()
+        shutil.rmtree(self.folder / "data" / name)
+
+    def verify(self):
+        """Check that the group accepts a write, and that each node has all values."""
+        key = f"check/{len(self.values)}"
+        self.ask("kv put", min(self.nodes), f"{key} {len(self.values)}")
+        self.values[key] = str(len(self.values))
+        for name in self.nodes:
+            lines = self.ask("kv get", name, "check/ --prefix").splitlines()
+            assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.values
+
+
+def states(status):
+    """Return the state and the role of each node in the output of ``orbit-net status``."""
+    return {row[0]: row[1:] for row in re.findall(r"^(\w) +(serving) +(\w+)", status, re.MULTILINE)}
+
+
+@procedure("Deploy")
+def deploy(operator):
+    assert operator.next(8) == 'greeting\n"hello"\n'
+
+
+@procedure("Check the group")
+def check(operator):
+    assert sorted(states(operator.next()).values()) == [("serving", "follower")] * 2 + [("serving", "leader")]
+    with pytest.raises(RuntimeError, match="only authenticated callers"):
+        operator.run("orbit-net kv get --plaintext 10.0.0.1:7300 greeting")
+
+
+@procedure("Restart a node")
+def restart(operator):
+    operator.next()
+    operator.stop("a")
+    operator.next(2)
+    assert states(operator.ask("status", "a", "--interval 0"))["b"] == ("serving", "leader")
+
+
+@procedure("Add a node")
+def add(operator):
+    members = [line.split(", ") for line in operator.next(5).splitlines()]
+    assert [(member[2], member[-1]) for member in members] == [(name, "false") for name in "abcd"]
+
+
+@procedure("Replace a dead disk")
+def replace_disk(operator):
+    operator.ask("move-leader", "a", "c")
+    operator.lose_disk("c")
+    with pytest.raises(RuntimeError, match="1 not responding"):
+        operator.ask("status", "a", "--interval 0")
+    assert states(operator.next(3)).keys() == set("abcd")
+    operator.ask("move-leader", "a", "c")  # only a node whose vote counts can take over
+
+
+@procedure("Remove a node")
+def remove(operator):
+    operator.next()
+    operator.stop("d")
+    assert states(operator.ask("status", "a", "--interval 0 --strict")).keys() == set("abc")
+
+
+def test_each_section_with_commands_has_a_procedure():
+    assert PROCEDURES.keys() == {title for title, commands in SECTIONS.items() if commands}
+
+
+def test_procedures_run_all_commands_of_the_page_and_lose_no_value(tmp_path):
+    with ExitStack() as cleanup:
+        operator = Operator(tmp_path, cleanup)
+        for title, run in PROCEDURES.items():
+            operator.commands = list(SECTIONS[title])
+            run(operator)
+            assert operator.commands == [], title
+            operator.verify()
