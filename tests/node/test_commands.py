@@ -164,7 +164,7 @@ async def test_calls_and_transactions_are_counted_only_after_a_report(tmp_path, 
 
 @pytest.mark.posix("needs a pseudo-terminal")
 async def test_top_shows_the_group_and_opens_a_node(tmp_path):
-    from support.terminal import Terminal  # noqa: PLC0415 - POSIX only
+    from support.terminal import Terminal  # POSIX only
 
     peers = peers_named("a", "b")
     async with group(peers, tmp_path):
@@ -289,7 +289,7 @@ async def test_tx_shows_and_resolves_a_transaction_of_a_lost_coordinator(cli, tm
         assert (b.transactions.state(ANN), await cli("tx list", peers["b"])) == (balance, "")
 
 
-async def test_tx_resolve_is_refused_while_the_coordinator_is_deciding(plain, tmp_path):
+async def test_tx_resolve_is_refused_while_the_coordinator_is_deciding(plain, tmp_path, anyio_backend_name):
     class Slow(Amount):
         def apply(self, amount, operation):
             gate.wait(HANG)
@@ -302,7 +302,7 @@ async def test_tx_resolve_is_refused_while_the_coordinator_is_deciding(plain, tm
         return portal.wrap_async_context_manager(start("b", {"Stock": Slow()}))
 
     peers, hosts, gate = peers_named("a", "b"), {"Account": "a", "Stock": "b"}, threading.Event()
-    with anyio.from_thread.start_blocking_portal() as portal, run_slow_host(portal):
+    with anyio.from_thread.start_blocking_portal(anyio_backend_name) as portal, run_slow_host(portal):
         async with running([start("a", {"Account": Amount()})]) as [a], anyio.create_task_group() as tasks:
             tasks.start_soon(change, a, ANN, TEA)
             await until(lambda: a.transactions.service.in_doubt_transactions)
