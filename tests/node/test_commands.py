@@ -2,7 +2,8 @@
 
 import json
 import threading
-from contextlib import asynccontextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager
 
 import anyio
 import pytest
@@ -14,8 +15,8 @@ from orbit_net.interceptors import BearerAuthentication
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId
 from orbit_net.node import EmbeddedNode
-from orbit_net.proto.etcdserverpb import PutRequest, RangeRequest
-from orbit_net.proto.etcdserverpb.services import KvStub
+from orbit_net.proto.etcdserverpb import MemberListRequest, PutRequest, RangeRequest
+from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub
 from orbit_net.proto.orbit.node import (
     ChangeGroupRequest,
     DrainRequest,
@@ -197,6 +198,25 @@ async def test_follower_moves_the_leader_and_adds_and_removes_a_node_that_no_oth
         assert (await cli.nodes(peers["b"])).keys() == set("abd")
 
 
+async def test_linearizable_member_list_comes_from_the_leader(tmp_path):
+    peers = peers_named("a", "b")
+    async with group(peers, tmp_path) as nodes, Channel(peers[follower_of(nodes)]) as channel:
+        listed = await ClusterStub(channel).member_list(MemberListRequest(linearizable=True))
+        [responder] = [member.name for member in listed.members if member.id == listed.header.member_id]
+        assert NodeId(responder) == nodes[0].raft.get_leader()
+
+
+async def test_group_of_replicated_participants_is_operated_without_a_state_machine(cli, tmp_path):
+    peers = peers_named("a", "b")
+    parts = {"state_machine": None, "participants": {"Account": Amount()}, "security": cli.security}
+    async with group(peers, tmp_path, **parts) as [a, b]:
+        await change(a, ANN)
+        await cli("move-leader", peers["a"], "b")
+        assert b.raft.is_leader()
+        assert [node["in_doubt"] for node in (await cli.nodes(peers["a"])).values()] == [0, 0]
+        assert await cli("tx list --in-doubt", peers["b"]) == ""
+
+
 async def test_node_of_another_group_is_not_added(plain, tmp_path):
     peers = peers_named("a", "b")
     async with running(member(name, {name: peers[name]}, tmp_path) for name in peers):
@@ -289,21 +309,25 @@ async def test_tx_shows_and_resolves_a_transaction_of_a_lost_coordinator(cli, tm
         assert (b.transactions.state(ANN), await cli("tx list", peers["b"])) == (balance, "")
 
 
-async def test_tx_resolve_is_refused_while_the_coordinator_is_deciding(plain, tmp_path, anyio_backend_name):
+async def test_tx_resolve_is_refused_while_the_coordinator_is_deciding(plain, tmp_path):
     class Slow(Amount):
         def apply(self, amount, operation):
             gate.wait(HANG)
             return amount
 
-    def start(name, participant):
-        return EmbeddedNode(name, peers, data=tmp_path / name, hosts=hosts, participants=participant)
+    async def run_slow_host():
+        async with EmbeddedNode("b", peers, data=tmp_path / "b", hosts=hosts, participants={"Stock": Slow()}):
+            is_listening.set()
+            await until(has_ended.is_set)
 
-    def run_slow_host(portal):
-        return portal.wrap_async_context_manager(start("b", {"Stock": Slow()}))
-
-    peers, hosts, gate = peers_named("a", "b"), {"Account": "a", "Stock": "b"}, threading.Event()
-    with anyio.from_thread.start_blocking_portal(anyio_backend_name) as portal, run_slow_host(portal):
-        async with running([start("a", {"Account": Amount()})]) as [a], anyio.create_task_group() as tasks:
+    peers, hosts = peers_named("a", "b"), {"Account": "a", "Stock": "b"}
+    gate, is_listening, has_ended = threading.Event(), threading.Event(), threading.Event()
+    with ThreadPoolExecutor(1) as thread, ExitStack() as cleanup:
+        cleanup.callback(has_ended.set)
+        cleanup.callback(gate.set)
+        thread.submit(anyio.run, run_slow_host)
+        await until(is_listening.is_set)
+        async with running([host("a", peers, tmp_path, hosts)]) as [a], anyio.create_task_group() as tasks:
             tasks.start_soon(change, a, ANN, TEA)
             await until(lambda: a.transactions.service.in_doubt_transactions)
             [identity] = a.transactions.service.in_doubt_transactions

@@ -89,7 +89,7 @@ class KeyspaceRoute(LeaderRoute):
     async def read(
         self, read: Callable[[], Answer], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
     ) -> Answer:
-        """Run a linearizable read on the leader."""
+        """Run a linearizable read on the leader, and wait until this node has applied its revision."""
 
         async def here() -> Answer:
             await self._raft.read_index(forward=False)

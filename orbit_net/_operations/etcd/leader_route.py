@@ -116,6 +116,17 @@ class LeaderRoute(Openable):
         """Return the header of a response of this node. Raises :class:`GRPCError` before Raft has started."""
         return self._members.header(self._revision())
 
+    async def read(
+        self, read: Callable[[], Answer], there: Callable[[Channel, CallOptions], Awaitable[Answer]]
+    ) -> Answer:
+        """Run a linearizable read on the leader."""
+
+        async def here() -> Answer:
+            await self._raft.read_index(forward=False)
+            return read()
+
+        return await self.lead(here, there)
+
     async def lead(
         self,
         here: Callable[[], Awaitable[Answer]],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from random import Random
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self
 
 from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.failing_loops import checkpoint_failures
@@ -304,10 +304,11 @@ class RaftConsensus(Openable):
         On an :class:`~orbit_net.node.EmbeddedNode`, any member may name a target, and the call returns once that is the
         leader. The changes of members also work on any member there. All take a node's ID or its name.
         """
-        # A group whose IDs are plain strings knows the target only by that string.
-        if target is not None and not (isinstance(self.node_id, str) and isinstance(target, str)):
-            target = self._named("target", target)
-        await self._node.changes.transfer_leadership(cast("NodeId | None", target), timeout=timeout)
+        successor: Any = target
+        # A group whose IDs are plain strings, without a namespace, knows the target only by that string.
+        if target is not None and not (isinstance(target, str) and ":" not in str(self.node_id)):
+            successor = self._named("target", target)
+        await self._node.changes.transfer_leadership(successor, timeout=timeout)
 
     def _named(self, argument: str, given: object) -> NodeId:
         return node_named(argument, given, self.node_id, self.recognition.members)
