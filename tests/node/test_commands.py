@@ -216,6 +216,13 @@ async def test_group_of_replicated_participants_is_operated_without_a_state_mach
         assert [node["in_doubt"] for node in (await cli.nodes(peers["a"])).values()] == [0, 0]
         assert await cli("tx list --in-doubt", peers["b"]) == ""
 
+        grown = peers | peers_named("c")
+        async with member("c", grown, tmp_path, **parts) as c:
+            await cli("members add", peers["a"], f"http://{grown['c']}")
+            await c.wait_ready()
+            await change(c, ANN)
+            assert list((await c.transactions.coordinator.snapshot([ANN])).values()) == [40]
+
 
 async def test_node_of_another_group_is_not_added(plain, tmp_path):
     peers = peers_named("a", "b")

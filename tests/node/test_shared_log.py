@@ -6,6 +6,7 @@ from pathlib import Path
 import anyio
 import pytest
 
+from orbit_net.client import Channel
 from orbit_net.errors import (
     ConfigurationError,
     StorageError,
@@ -15,6 +16,8 @@ from orbit_net.errors import (
 )
 from orbit_net.model import AddressableReference
 from orbit_net.node import EmbeddedNode
+from orbit_net.proto.orbit.node import GetReportRequest, ListTransactionsRequest
+from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.transactions import PostgresParticipant, move_states
 from support import postgres_bank
 from support.embedded_nodes import ANN, Amount, change, host, is_ready, logged, peers_named, running
@@ -41,6 +44,17 @@ def database(server):
 
 def worker(peers, url, hosts=HOSTS, **options):
     return EmbeddedNode("shop", peers, shared_log=url, hosts=hosts, **options)
+
+
+async def test_worker_answers_the_operators_commands_and_reports_an_outage_of_its_log(server, database):
+    peers = peers_named("shop", "bank")
+    async with running([worker(peers, database.url)]) as [node], Channel(peers["shop"]) as channel:
+        operator = OperatorServiceStub(channel)
+        assert (await operator.get_report(GetReportRequest())).serves
+        assert (await operator.list_transactions(ListTransactionsRequest())).transactions == []
+        server.kill()
+        await until(lambda: not is_ready(node))
+        assert (await operator.get_report(GetReportRequest())).not_ready == ["the node cannot reach its shared log"]
 
 
 async def test_workers_share_a_port_and_commit_with_a_peer(tmp_path, database):

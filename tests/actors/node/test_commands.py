@@ -106,7 +106,7 @@ def test_tx_command_lists_shows_and_resolves_in_doubt_transactions(operated, cap
 
 @pytest.mark.slow
 def test_tx_command_finds_a_transaction_beyond_the_first_page(operated, capsys, monkeypatch):
-    monkeypatch.setattr("orbit_net._actors.node.features.transactions._MAX_TRANSACTIONS", 1)
+    monkeypatch.setattr("orbit_net._operations.transactions._MAX_TRANSACTIONS", 1)
     for number in (8, 9):
         identity = TransactionId(f"{number}f2a0000-0000-4000-8000-000000000000", NodeId("lost"), number)
         operated.prepare(purse(f"bob-{number}"), identity)

@@ -15,8 +15,8 @@ import anyio
 import pytest
 
 from orbit_net._actors.keyspace.core.commands import encode_request
-from orbit_net._actors.node import operator_service
 from orbit_net._actors.node.readiness import Stage
+from orbit_net._operations import service as operator_service
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, StorageError
 from orbit_net.model import AddressableReference, NodeId, key_of
@@ -258,7 +258,7 @@ async def test_coordinator_lists_an_active_transaction_until_it_ends():
 async def test_transaction_list_is_oldest_first_and_flags_truncation(monkeypatch):
     seconds = count(1_000)
     clocks = SimpleNamespace(time=lambda: next(seconds), monotonic=time.monotonic)
-    monkeypatch.setattr("orbit_net._actors.node.features.transactions.time", clocks)
+    monkeypatch.setattr("orbit_net._operations.transactions.time", clocks)
     node = OrbitNode(config())
     node.register_participant("Purse", Purse())
     async with operated(node) as operator:
@@ -291,7 +291,7 @@ async def test_authorize_hook_can_deny_a_local_operator_request():
 
 
 async def test_remote_operator_needs_node_credentials_to_drain_but_not_to_read(monkeypatch):
-    monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
+    monkeypatch.setattr(operator_service, "is_local", lambda peer: False)
     secret = ClusterSecret("a secret of a cluster")
     security = ClusterSecurity(secret=secret)
     async with operated(OrbitNode(config(security))) as operator:

@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 from orbit_net._actors.keyspace.services import protection
-from orbit_net._actors.node import operator_service
+from orbit_net._operations import service as operator_service
 from orbit_net._operations.etcd.key_range import bounds, overlaps
 from orbit_net._operations.etcd.member_list import number_of
 from orbit_net.actors import Actor, connect
@@ -187,7 +187,7 @@ async def test_only_an_operator_compacts_or_moves_the_leader_and_may_do_so_throu
     async with three_nodes() as nodes:
         follower = next(node for node in nodes if not node.raft.is_leader())
         with monkeypatch.context() as patch:
-            patch.setattr(operator_service, "_is_local", lambda peer: False)
+            patch.setattr(operator_service, "is_local", lambda peer: False)
             async with Channel(follower.address, interceptors=[TOKEN]) as channel:
                 with pytest.raises(RpcError, match=DENIED):
                     await KvStub(channel).compact(pb.CompactionRequest(revision=2))
@@ -196,7 +196,7 @@ async def test_only_an_operator_compacts_or_moves_the_leader_and_may_do_so_throu
         async with Channel(follower.address, interceptors=[TOKEN]) as channel:
             await KvStub(channel).compact(pb.CompactionRequest(revision=2))
         # The command line is on the follower's machine.
-        monkeypatch.setattr(operator_service, "_is_local", lambda peer: current_node() is follower)
+        monkeypatch.setattr(operator_service, "is_local", lambda peer: current_node() is follower)
         arguments = ["move-leader", "--plaintext", "-H", "authorization: Bearer ann", follower.address]
         assert await anyio.to_thread.run_sync(main, [*arguments, follower.node_id.key]) == 0
         await until(follower.raft.is_leader)

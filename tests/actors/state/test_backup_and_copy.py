@@ -7,12 +7,12 @@ import anyio
 import pytest
 
 from orbit_net._actors.durable.records import receipts
-from orbit_net._actors.node import operator_service
 from orbit_net._actors.node.backup.file import read_any_backup
 from orbit_net._actors.node.store.record import recorded_identity
 from orbit_net._actors.state.copying import copy
 from orbit_net._actors.state.identity import Identity, read_identity, update_identity
 from orbit_net._actors.state.store import Due, Write
+from orbit_net._operations import service as operator_service
 from orbit_net.cli import main
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError, StorageError
@@ -202,7 +202,7 @@ async def test_state_copy_does_not_count_internal_records_as_actors(tmp_path):
 
 @pytest.mark.slow
 async def test_secured_kv_store_lets_only_cluster_nodes_access_stored_actor_state(monkeypatch):
-    monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
+    monkeypatch.setattr(operator_service, "is_local", lambda peer: False)
     config = NodeConfig.load(
         environment={},
         node={"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"},

@@ -8,10 +8,10 @@ import anyio
 import pytest
 
 import orbit_net.sync
-from orbit_net._actors.node import operator_service
 from orbit_net._actors.node.store.backend import state_keys
 from orbit_net._actors.state.listing import list_actors
 from orbit_net._actors.state.store import MAX_WRITES, Record, Write
+from orbit_net._operations import service as operator_service
 from orbit_net.actors import connect
 from orbit_net.errors import ConfigurationError, RpcError, StorageError
 from orbit_net.model import Int32Key
@@ -125,7 +125,7 @@ async def test_key_listing_fails_over_between_nodes_and_needs_operator_rights(mo
             assert await collect(cluster.keys("Wallet", prefix="14")) == expected[1_400:]
     secret = {"secrets": ["the secret of this cluster"]}
     async with OrbitNode(config_of(security=secret)) as node, connect(node.address) as cluster:
-        monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
+        monkeypatch.setattr(operator_service, "is_local", lambda peer: False)
         with pytest.raises(RpcError) as caught:
             await collect(cluster.keys(Wallet))
         assert caught.value.status is Status.PERMISSION_DENIED

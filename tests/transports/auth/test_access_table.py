@@ -12,7 +12,7 @@ import pytest
 
 from orbit_net._actors.durable.turns.repair import Repair
 from orbit_net._actors.durable.turns.repair_turns import invocation_of
-from orbit_net._actors.node import operator_service
+from orbit_net._operations import service as operator_service
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.model import AddressableReference, Message, MessageConverter, NodeId, NodeStatus, StringKey
@@ -311,7 +311,7 @@ async def is_served(channel, path, handler, request, metadata):
 async def test_every_rpc_enforces_the_authorization_matrix_for_every_kind_of_caller(
     tmp_path, monkeypatch, credentials, removed_by
 ):
-    monkeypatch.setattr(operator_service, "_is_local", lambda peer: False)
+    monkeypatch.setattr(operator_service, "is_local", lambda peer: False)
     monkeypatch.setattr(OrbitNode, "leave", lambda node: None)
     callers = {"anonymous": None, "non-member": "reports", "removed member": "c", "member": "b"}
     if removed_by == "allow":

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace.services import guard
+from orbit_net._operations.etcd import guard
 from orbit_net.actors import Actor
 from orbit_net.cli import main
 from orbit_net.client import Channel

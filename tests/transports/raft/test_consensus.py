@@ -124,7 +124,7 @@ async def test_node_added_after_log_compaction_catches_up_from_a_snapshot():
     [
         (NodeId("d"), 5, "address is 5; it must be a str"),
         (NodeId("d"), "ftp://d", "the target 'ftp://d' has an unknown scheme"),
-        ("d", "d:1", "node_id is 'd'; it must be a NodeId"),
+        (4, "d:1", "node_id is 4; it must be a NodeId or the name of a node"),
     ],
 )
 async def test_add_node_rejects_an_invalid_id_or_address_before_proposing(node_id, address, text):
