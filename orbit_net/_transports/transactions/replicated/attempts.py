@@ -211,7 +211,7 @@ def _described(operations: Sequence[TransactionOperation]) -> list[Any]:
 
 
 def _storable(result: Any) -> str:
-    """Return the JSON of a function's result. Raises :class:`ConfigurationError` unless a repetition could return it."""
+    """Return the JSON of a result. Raises :class:`ConfigurationError` unless a repetition could return it."""
     try:
         text = write_exact_keys(result)
     except (TypeError, ValueError) as error:
