@@ -20,12 +20,16 @@ class DataFolder:
         self.path = _path_of(data)
         self.transactions = transaction_folder(self.path)
         self.raft = raft_folder(self.path)
+        self.restoring = self.path / ".restoring.json"
+        """The file that exists while a backup is restored."""
 
     def check(self, *, has_logs: bool) -> None:
-        """Refuse the folder of an ``OrbitNode``, and a new one with unknown files if the node has logs. Blocks."""
+        """Refuse an ``OrbitNode``'s or half restored folder, and with logs a new one with unknown files. Blocks."""
         with suppress(OSError):  # the logs report a folder that is not accessible
             if (self.path / "homes" / "manifest").exists():
                 raise ConfigurationError(f"{self.path} belongs to an OrbitNode: open it with that, or check data=")
+            if self.restoring.exists():
+                raise StorageError(f"the restore into {self.path} was interrupted: delete that folder, and repeat it")
             if has_logs and not (self.transactions.exists() or self.raft.exists()):
                 self._check_new()
             make_directory(self.path, LocalFiles())

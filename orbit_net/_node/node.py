@@ -19,6 +19,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._node.backup_service import BackupService
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.operator_service import EmbeddedOperatorService
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from os import PathLike
     from types import TracebackType
 
+    from orbit_net._node.backup import NodeBackup
     from orbit_net._node.group import GroupMember
     from orbit_net._node.replication import Replication
     from orbit_net._transports.common.replication import Group
@@ -149,6 +151,7 @@ class EmbeddedNode(Openable):
         self._group: GroupMember | None = None
         self._lone_group: LoneGroup | None = None
         self._replication: Replication | None = None
+        self._becoming_ready: anyio.CancelScope | None = None
 
         self.health = HealthRegistry()
         """The statuses of both health services. The node sets ``readiness``; the other names are yours."""
@@ -174,6 +177,7 @@ class EmbeddedNode(Openable):
         if invoke is not None:
             services.append(self._connection_service(invoke, security))
         self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
+        services.append(BackupService(topology, self._operator, self._new_backup))
         self.server: Server = NodeServer(services, topology, self._operator, security, authenticate, self._step_aside)
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
 
@@ -211,6 +215,12 @@ class EmbeddedNode(Openable):
         from orbit_net._transports.streams.connection_service import OrbitConnectionService  # noqa: PLC0415 - only if used
 
         return OrbitConnectionService(self._topology.own, invoke, security=security)
+
+    def _new_backup(self) -> NodeBackup:
+        from orbit_net._node.backup import NodeBackup  # noqa: PLC0415 - only if used
+
+        transactions = self._transactions, self._agreement, self._replication
+        return NodeBackup(self._topology, self._folder, *transactions, self._group, self._lone_group)
 
     @property
     def transactions(self) -> TransactionNode:
@@ -335,6 +345,8 @@ class EmbeddedNode(Openable):
         """
         self._check_open()
         await self._become_ready()
+        if self._becoming_ready is not None:  # that task must now watch for the end of the readiness
+            self._becoming_ready.cancel()
         if self._agreement is not None:
             await self._agreement.try_to_agree()
         if self._replication is not None:
@@ -355,7 +367,8 @@ class EmbeddedNode(Openable):
     async def _follow_readiness(self) -> None:
         with suppress(OrbitError):  # a part has stopped, which another task reports
             while True:
-                await self._become_ready()
+                with anyio.CancelScope() as self._becoming_ready:
+                    await self._become_ready()
                 if self._group is not None:
                     await self._group.wait_cut_off()
                 else:

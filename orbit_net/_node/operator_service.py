@@ -106,6 +106,10 @@ class EmbeddedOperatorService(CommonOperatorService):
             report.raft = self.group_services.report(addresses, is_ready=is_ready)
         return report
 
+    def problem(self) -> str:
+        """Return why the node is not ready, or nothing if it is."""
+        return "" if self._is_ready() else self._why_not_ready()
+
     def _why_not_ready(self) -> str:
         if self.is_stopping:
             return _STOPPING

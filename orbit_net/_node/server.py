@@ -31,7 +31,11 @@ if TYPE_CHECKING:
 
 GRACE: Final = 30.0
 """Seconds for the open calls before a stop, as in ``Server.serve``."""
-_OF_OPERATORS: Final = ("/orbit.node.OperatorService/", "/orbit.transactions.TransactionService/GetTransactionStatus")
+_OF_OPERATORS: Final = (
+    "/orbit.node.HomesService/",
+    "/orbit.node.OperatorService/",
+    "/orbit.transactions.TransactionService/GetTransactionStatus",
+)
 """The methods that the command line calls, apart from those of etcd's API."""
 
 

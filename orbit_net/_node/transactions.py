@@ -50,6 +50,8 @@ def assemble_transactions(
         node.register(actor_type, participants[actor_type])
     agreement = host_of(node.participants).admission
     assert isinstance(agreement, Agreement)
+    if not isinstance(storage, str):  # a backup reaches only one of the workers of a shared log
+        engine_of(node.coordinator).before_begin = agreement.pause.wait_resumed
     return node, agreement
 
 

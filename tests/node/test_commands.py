@@ -8,7 +8,6 @@ from contextlib import ExitStack, asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net.cli import main
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.interceptors import BearerAuthentication
@@ -30,39 +29,15 @@ from orbit_net.security import ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionId, TransactionOperation
 from support.certificates import HOSTS, Authority, NodeFiles
+from support.command_line import SECRET, CommandLine
 from support.embedded_nodes import ANN, TEA, Amount, change, host, member, peers_named, running, secret
 from support.settle import until
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
-SECRET = "sixteen bytes or more"
 DENIED, ANONYMOUS = (64 + status.value for status in (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
 LOST = TransactionId.generate(NodeId("c"), log_id=7, number=1)
-
-
-class CommandLine:
-    """Runs commands in a thread. ``options`` follow each, and ``security`` is what the nodes need for them."""
-
-    def __init__(self, capsys):
-        self.options = ["--plaintext"]
-        self.security = None
-        self._capsys = capsys
-
-    async def attempt(self, command, *words):
-        """Return the exit status and all output."""
-        status = await anyio.to_thread.run_sync(main, [*command.split(), *words, *self.options])
-        return status, "".join(self._capsys.readouterr())
-
-    async def __call__(self, command, *words):
-        status, output = await self.attempt(command, *words)
-        assert status == 0, output
-        return output
-
-    async def nodes(self, target):
-        """Return the figures of ``orbit-net status`` by name, whatever its exit status."""
-        _, output = await self.attempt("status --interval 0 --json", target)
-        return {node["name"]: node for node in json.loads(output)["nodes"]}
 
 
 @pytest.fixture

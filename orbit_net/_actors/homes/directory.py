@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -25,6 +24,7 @@ from orbit_net._transports.common.directory.placement import choose
 from orbit_net._transports.common.silence import PeerKind, noticing_silence
 from orbit_net._transports.common.wal.stuck_writes import run_watched
 from orbit_net._transports.transactions.placement.custody import Custody
+from orbit_net._transports.transactions.placement.pause import Pause
 from orbit_net.client import ChannelSettings
 from orbit_net.errors import (
     AddressableNotFound,
@@ -39,7 +39,7 @@ from orbit_net.proto.orbit.node.services import HomesServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
     from os import PathLike
 
     from orbit_net._actors.homes.core import View
@@ -106,7 +106,7 @@ class HomeDirectory:
         self._checked = False  # whether each node was contacted once
         self._has_reports = False  # whether each node was asked for the start that it has recorded
         self._sent: dict[NodeId, tuple[tuple[View, bool], float]] = {}
-        self._holds = self._freezes = 0
+        self.pause = Pause(node)
         # Derived from the core by _refresh, for the checks that run for each vote.
         self._view = self.core.view
         self._owned = self.core.owned
@@ -118,7 +118,7 @@ class HomeDirectory:
 
     def guard(self, transactions: TransactionNode) -> None:
         """Take control of the state of this node's transactions."""
-        self.custody = Custody(transactions, self)
+        self.custody = Custody(transactions, self, self.pause)
 
     def host(self, actor_type: str) -> None:
         """Route actors of one more type."""
@@ -380,12 +380,6 @@ class HomeDirectory:
             while self._pending is not None and self._failure is None:
                 await self._changed.wait()
 
-    async def wait_resumed(self) -> None:
-        """Wait until no backup holds new transactions; a backup limits its own time."""
-        await anyio.lowlevel.checkpoint()
-        while self._holds:
-            await self._changed.wait()
-
     def must_wait(self, actor: AddressableReference, transaction_id: TransactionId | None) -> bool:
         """Return whether the log has yet to be verified."""
         return not self.verified
@@ -419,8 +413,9 @@ class HomeDirectory:
         """Raise :class:`TransactionRefused` unless the actor may vote here."""
         # Coordinators of Orbit-RS, which have no log ID, place actors by a directory of their own.
         self._check_home(actor, hashed=bool(transaction_id.log_id))
-        if self._freezes or self.core.record.target is not None:
-            raise _retryable(self.moving or f"{self.node_id.key} is paused while its state is copied")
+        if self.core.record.target is not None:
+            raise _retryable(self.moving)
+        self.pause.check_vote()
 
     def _check_home(self, actor: AddressableReference, *, hashed: bool) -> None:
         if not self.verified:
@@ -435,25 +430,6 @@ class HomeDirectory:
             homes = self._view.homes
             found = names({homes[shard].node for shard in shards_of(actor, homes)})
             raise _retryable(f"the transactional state of {actor} is stored on {found}, not on {self.node_id.key}")
-
-    @contextmanager
-    def holding(self) -> Iterator[None]:
-        """Make new transactions of this node's coordinator wait."""
-        self._holds += 1
-        try:
-            yield
-        finally:
-            self._holds -= 1
-            self._changed.set()
-
-    @contextmanager
-    def frozen(self) -> Iterator[None]:
-        """Reject new votes, with a retryable NO."""
-        self._freezes += 1
-        try:
-            yield
-        finally:
-            self._freezes -= 1
 
     def __repr__(self) -> str:
         return f"<HomeDirectory of {self.node_id}, {self.problem or 'verified'}>"

@@ -402,7 +402,7 @@ async def test_removed_node_that_keeps_running_is_no_successor_and_its_old_state
 async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node_keeps_serving(
     tmp_path, monkeypatch, capsys, command
 ):
-    monkeypatch.setattr("orbit_net._actors.node.features.homes_service._DRAIN", 0.05)
+    monkeypatch.setattr("orbit_net._operations.backup.steps.DRAIN", 0.05)
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
         await nodes.balances("a")  # waits until each node has recorded the other's log

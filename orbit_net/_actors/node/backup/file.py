@@ -2,14 +2,14 @@
 
 A file has these parts:
 
-1. The line ``orbit-net backup 1`` or ``orbit-net backup 2``, whose number is the format.
+1. A line such as ``orbit-net backup 1``, whose number is the format.
 2. ``StatePart`` messages. Each is preceded by its length, as four little-endian bytes.
 3. A length of zero.
 4. The SHA-256 of everything before it.
 
 If a backup contains records of durable actors, it has format 2, and those records come first among its messages. The
 separate number makes an earlier release reject the file, instead of reading it and skipping those records. A backup
-without such records has format 1.
+without such records has format 1. One of ``EmbeddedNode`` instances has format 3.
 """
 
 from __future__ import annotations
@@ -19,8 +19,13 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from orbit_net._actors.homes.encoding import decode_states, view_from_proto
+from orbit_net._actors.homes.encoding import view_from_proto
 from orbit_net._actors.state.store import Record
+from orbit_net._operations.backup.embedded import EmbeddedBackup, collect_embedded
+from orbit_net._operations.backup.parts import decode_states
+from orbit_net._rpc.codec.steps import drain
+from orbit_net._transports.raft.system.section import read_section
+from orbit_net._transports.raft.system.state import SystemState
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace, read_backup
@@ -35,6 +40,7 @@ if TYPE_CHECKING:
 
 _HEADER: Final = b"orbit-net backup 1\n"
 _HEADER_WITH_ACTORS: Final = b"orbit-net backup 2\n"
+_HEADER_OF_EMBEDDED: Final = b"orbit-net backup 3\n"
 _ANY_HEADER: Final = re.compile(rb"orbit-net backup \d+\n")
 _LENGTH: Final = 4
 _CHECKSUM: Final = 32
@@ -60,6 +66,7 @@ class Backup:
         sections: The nodes that had shards; none in a snapshot of the key space alone.
         raft: Describes the snapshot of Raft's state machine, if the cluster had one.
         keyspace: That state machine, if it is the key space.
+        system: The idempotency keys of the commands beside that key space.
         snapshot: Its snapshot otherwise.
         actors: The records of durable actors, if their store was not the key space.
         unsharded: The cluster had never had a participant of two-phase commit, so it had no shards.
@@ -69,6 +76,7 @@ class Backup:
     sections: list[Section] = field(default_factory=list)
     raft: SnapshotHead | None = None
     keyspace: Keyspace | None = None
+    system: SystemState = field(default_factory=SystemState)
     snapshot: list[bytes] = field(default_factory=list)
     actors: list[Record] | None = None
     unsharded: bool = False
@@ -90,7 +98,7 @@ class BackupWriter:
     def add(self, part: StatePart) -> None:
         """Write a part that is not empty."""
         if not self.size:
-            self._write(_HEADER if part.actors is None else _HEADER_WITH_ACTORS)
+            self._write(_header_before(part))
         data = _codec.encode(part, StatePart)
         self._write(len(data).to_bytes(_LENGTH, "little") + data)
 
@@ -104,7 +112,13 @@ class BackupWriter:
         self.size += self._file.write(data)
 
 
-def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: None) -> Backup:
+def _header_before(first: StatePart) -> bytes:
+    if first.embedded is not None:
+        return _HEADER_OF_EMBEDDED
+    return _HEADER if first.actors is None else _HEADER_WITH_ACTORS
+
+
+def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: None) -> Backup | EmbeddedBackup:
     """Verify and read a cluster backup, or a snapshot of the key space. ``progress`` gets the bytes read so far.
 
     Raises :class:`OSError`, and :class:`DecodeError` for a file that is damaged, of a newer format, or no backup.
@@ -117,7 +131,7 @@ def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: N
         if not _ANY_HEADER.fullmatch(header):
             backup.raft, backup.keyspace = SnapshotHead(keyspace=True), read_backup(path)
             return backup
-        if header not in (_HEADER, _HEADER_WITH_ACTORS):
+        if header not in (_HEADER, _HEADER_WITH_ACTORS, _HEADER_OF_EMBEDDED):
             raise DecodeError(f"{path} has a newer format: use the version of orbit_net that wrote it")
         file.seek(0)
         digest = sha256()
@@ -126,6 +140,8 @@ def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: N
         if digest.digest() != backup.checksum:
             raise DecodeError(f"{path} is truncated or corrupt: its checksum is wrong")
         file.seek(len(header))
+        if header == _HEADER_OF_EMBEDDED:
+            return collect_embedded(backup.checksum, _parts(file, progress))
         _collect(backup, _parts(file, progress))
     return backup
 
@@ -164,6 +180,7 @@ def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
         )
     if backup.raft is not None and backup.raft.keyspace:
         backup.keyspace = Keyspace()
-        for _ in backup.keyspace.restore_pieces(iter(backup.snapshot)):
+        backup.system, pieces = drain(read_section(backup.snapshot))
+        for _ in backup.keyspace.restore_pieces(pieces or iter(())):
             pass
         backup.snapshot = []

@@ -80,7 +80,9 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             held = {shard: Home(node, log.log_id, 1) for shard, home in homes.items() if home.node == node}
         if backup.raft is not None:
             members = replace(Membership.of(map(str, nodes)), cluster=1 + (int.from_bytes(digest[8:16]) >> 1))
-            data = backup.snapshot if backup.keyspace is None else _renewed(backup.keyspace, config, bump)
+            data: Iterable[bytes] = backup.snapshot
+            if backup.keyspace is not None:
+                data = chain(section_of(backup.system, has_machine=True), _renewed(backup.keyspace, config, bump))
             term = backup.raft.term + 1
             with closing(DurableStorage(folder / "raft")) as storage:
                 storage.load()

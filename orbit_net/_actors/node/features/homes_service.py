@@ -9,22 +9,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import anyio
-import anyio.lowlevel
 from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.homes.core import merge_states, names
-from orbit_net._actors.homes.encoding import (
-    decode_states,
-    encode_states,
-    rechunk,
-    starts_from_proto,
-    view_from_proto,
-    view_to_proto,
-)
+from orbit_net._actors.homes.encoding import starts_from_proto, view_from_proto, view_to_proto
 from orbit_net._actors.state.identity import IDENTITY
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._operations.backup.parts import decode_states, encode_states, snapshot_parts
+from orbit_net._operations.backup.steps import DRAIN, BackupSteps, drain_votes, paced, until
 from orbit_net._transports.common.auth.member_gate import check_authorized, check_claim
 from orbit_net._transports.transactions.core.records import Stored
 from orbit_net._transports.transactions.core.transaction import Phase
@@ -38,14 +32,14 @@ from orbit_net.errors import (
     TransactionRefused,
 )
 from orbit_net.model import NodeId
-from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, GetHomesResponse, SnapshotHead, StatePart
+from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, GetHomesResponse, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceBase, HomesServiceStub
 from orbit_net.security import MemberGate
 from orbit_net.server import current_call
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+    from collections.abc import AsyncIterator, Iterable, Iterator
 
     from orbit_net._actors.homes.core import View
     from orbit_net._actors.homes.directory import HomeDirectory
@@ -60,13 +54,6 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.node")
 
 _EXPOSED: Final = "they may read, move and discard all transactional state"
-_POLL: Final = 0.01
-_QUIESCE: Final = 1.0
-"""Seconds that running transactions get before a backup rejects their votes."""
-_DRAIN: Final = 5.0
-"""Seconds for transactions in doubt to end."""
-_PAUSE: Final = 15.0
-"""Seconds for which a backup may pause transactions."""
 _MOVE: Final = 600.0
 """Seconds for one attempt to send the state to another node."""
 _RETRY: Final = 1.0
@@ -128,16 +115,6 @@ class HomesService(HomesServiceBase):
         if self._homes.problem is not None:
             raise ClusterError(self._homes.problem)
 
-    async def _drain_votes(self) -> None:
-        """Wait until no transaction is in doubt here. New votes must be rejected already."""
-        participants = self._transactions.participants
-        if not await _until(lambda: not participants.in_doubt, _DRAIN):
-            coordinators = names({identity.coordinator for identity in participants.in_doubt_transactions})
-            raise ClusterError(
-                f"{participants.in_doubt} transactions are in doubt on {self._homes.node_id.key}: start their "
-                f"coordinators ({coordinators}), or end them with 'orbit-net tx resolve'"
-            )
-
     # --- moving shards ---------------------------------------------------------------------------
     #
     # 1. The source stops voting, waits for its transactions in doubt, and stores the target's name.
@@ -175,8 +152,8 @@ class HomesService(HomesServiceBase):
                 "start all nodes in [peers] first"
             )
         async with self._receiving:  # shards that arrived after the export would move without their states
-            with homes.frozen():
-                await self._drain_votes()
+            with homes.pause.frozen():
+                await drain_votes(self._transactions)
                 await homes.update(lambda record: replace(record, target=target))
 
     async def _move(self) -> None:
@@ -185,11 +162,11 @@ class HomesService(HomesServiceBase):
         if target is None:
             return
         await self._check_verified()
-        await self._drain_votes()  # a restart may have brought back votes whose abort was not written
+        await drain_votes(self._transactions)  # a restart may have brought back votes whose abort was not written
         stored = await homes.custody.export()
         try:
             async with homes.connect(target) as channel:
-                parts = _paced(_state_parts(homes.core.view, stored))
+                parts = paced(_state_parts(homes.core.view, stored))
                 answer = await HomesServiceStub(channel).import_state(parts, timeout=_MOVE)
         except RpcError as error:
             text = f"{homes.node_id.key} failed to move its state to {target.key}"
@@ -214,7 +191,7 @@ class HomesService(HomesServiceBase):
     async def _drain_decisions(self) -> None:
         coordinator = self._transactions.coordinator
         decided = [each for each in coordinator.unfinished if each.phase is Phase.COMMITTING]
-        if not await _until(lambda: not any(each.waiting for each in decided), coordinator.config.resend_max + _DRAIN):
+        if not await until(lambda: not any(each.waiting for each in decided), coordinator.config.resend_max + DRAIN):
             raise ClusterError(
                 f"{self._homes.node_id.key} has commit decisions that their participants have not received: "
                 "start the nodes "
@@ -305,51 +282,29 @@ class HomesService(HomesServiceBase):
     # --- backups ---------------------------------------------------------------------------------
 
     async def backup(self, stream: ServerStream[BackupRequest, StatePart]) -> None:
-        """Take this node's part of a backup.
-
-        When all nodes reject votes and none has a transaction in doubt, each transaction is applied everywhere or
-        nowhere. Holding new transactions first only spares them an abort.
-        """
+        """Take this node's part of a backup."""
         self._operators.check(changes=True)
-        homes, coordinator = self._homes, self._transactions.coordinator
-
-        async def next_step(*, first: bool = False) -> BackupRequest:
-            if not first:
-                await stream.send_message(StatePart())
-            if (request := await stream.recv_message()) is None:
-                raise GRPCError(Status.ABORTED, "the backup was abandoned by its client")
-            return request
-
+        homes, steps = self._homes, BackupSteps(stream)
         with _statuses():
-            request = await next_step(first=True)
+            request = await steps.begin()
             if homes.transactional:
                 await self._check_verified()
             if request.actors and (guard := self._parts.store.guard) is not None:
                 await guard.check_for_backup()
-            with anyio.move_on_after(_PAUSE) as pause, homes.holding():
-                await _until(lambda: not coordinator.under_way, _QUIESCE)
-                await next_step()
-                with homes.frozen():
-                    await self._drain_votes()
-                    await next_step()
-                    view, stored = homes.core.view, await homes.custody.export()
-                    if homes.transactional and (problem := homes.problem or homes.moving):
-                        raise ClusterError(problem)
-                    snapshots = [await feature.snapshot() for feature in self._parts.features]
-                    await next_step()
-            if pause.cancelled_caught:
-                raise GRPCError(Status.ABORTED, f"the backup paused transactions for {_PAUSE:g} s and was abandoned")
+            async with steps.paused(homes.pause, self._transactions):
+                view, stored = homes.core.view, await homes.custody.export()
+                if homes.transactional and (problem := homes.problem or homes.moving):
+                    raise ClusterError(problem)
+                snapshots = [await feature.snapshot() for feature in self._parts.features]
             if request.actors and (store := self._parts.store.outside_raft) is not None:
                 await stream.send_message(StatePart(actors=ActorRecords()))
                 async with aclosing(store.snapshot()) as pages:
                     async for page in pages:
                         for part in _actor_parts(record for record in page if record.actor != IDENTITY):
                             await stream.send_message(part)
-            replicated = [_snapshot_parts(*snapshot) for snapshot in snapshots if snapshot is not None]
+            replicated = [snapshot_parts(*snapshot) for snapshot in snapshots if snapshot is not None]
             for parts in (_state_parts(view, Stored(stored.states)), *replicated):
-                async with aclosing(_paced(parts)) as paced:
-                    async for part in paced:
-                        await stream.send_message(part)
+                await steps.send(parts)
 
 
 def _actor_parts(records: Iterable[Record]) -> Iterator[StatePart]:
@@ -369,26 +324,6 @@ def _actor_parts(records: Iterable[Record]) -> Iterator[StatePart]:
 def _state_parts(view: View, stored: Stored) -> Iterator[StatePart]:
     yield StatePart(view=view_to_proto(view))
     yield from (StatePart(records=chunk) for chunk in encode_states(stored))
-
-
-def _snapshot_parts(head: SnapshotHead, pieces: Iterable[bytes]) -> Iterator[StatePart]:
-    yield StatePart(raft=head)
-    yield from (StatePart(snapshot=chunk) for chunk in rechunk(pieces))
-
-
-async def _paced(parts: Iterable[StatePart]) -> AsyncGenerator[StatePart, None]:
-    """Yield to the event loop between parts."""
-    for part in parts:
-        yield part
-        await anyio.lowlevel.checkpoint()
-
-
-async def _until(condition: Callable[[], bool], seconds: float) -> bool:
-    """Poll a condition for a limited time, and return whether it holds."""
-    deadline = anyio.current_time() + seconds
-    while not condition() and anyio.current_time() < deadline:  # noqa: ASYNC110 - keeps signals off the commit path
-        await anyio.sleep(_POLL)
-    return condition()
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """``orbit-net backup``: a consistent online backup of a whole cluster."""
 
 import json as json_format
+from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -12,7 +13,8 @@ from orbit_net._actors.homes.core import names
 from orbit_net._actors.node.backup.file import BackupWriter
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Progress, as_line, read_file, replacing, summary
-from orbit_net._tools.cli.etcd.homes import ask_homes, survey
+from orbit_net._tools.cli.etcd.embedded_backup import embedded_requests
+from orbit_net._tools.cli.etcd.homes import ask_homes, response_of, survey
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
@@ -38,8 +40,9 @@ def run(
 ) -> None:
     """Save a running cluster: durable actors' state and reminders, transactional state, and Raft's state.
 
-    With two-phase commit, every node that stores a shard must be up, and new transactions wait until it is copied in
-    memory. FILE is replaced only by a complete backup that was verified. 'orbit-net snapshot restore' restores it.
+    With two-phase commit, every node that stores a shard or hosts participants must be up, and new transactions wait
+    until it is copied in memory. FILE is replaced only by a complete backup that was verified. 'orbit-net snapshot
+    restore' restores it.
 
     Example::
 
@@ -59,6 +62,23 @@ def run(
 
 async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions) -> bool:
     """Write the parts of all nodes; return whether the cluster has Raft."""
+    async with any_member(target, connection) as channel:
+        first = await response_of(channel, connection)
+    if first is None:
+        raise CommandError(
+            f"{target} does not serve backups: this command needs an EmbeddedNode or an OrbitNode. A program that "
+            "embeds RaftConsensus backs up its own state machine: see 'Running Raft' in the manual"
+        )
+    if first.embedded is None:
+        requests = await _orbit_requests(target, connection)
+    else:
+        requests = await embedded_requests(first, connection)
+    await _copy(requests, writer, connection)
+    return first.raft
+
+
+async def _orbit_requests(target: str, connection: ConnectionOptions) -> dict[str, BackupRequest]:
+    """Return the first request for the address of each ``OrbitNode``."""
     first = await ask_homes(target, connection)
     running = await survey(first, connection)
     sharded = next((homes for homes in (first, *running.values()) if homes.sharded), None)
@@ -70,16 +90,20 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
         raise CommandError(
             f"the backup failed: {first.view.node.key} does not answer at {first.addresses[first.view.node]}"
         )
+    return {first.addresses[node]: BackupRequest(actors=not number) for number, node in enumerate(running)}
+
+
+async def _copy(requests: Mapping[str, BackupRequest], writer: BackupWriter, connection: ConnectionOptions) -> None:
     async with AsyncExitStack() as stack:
         streams = []
-        for node in running:
-            channel = await stack.enter_async_context(any_member(first.addresses[node], connection))
+        for address in requests:
+            channel = await stack.enter_async_context(any_member(address, connection))
             streams.append(
                 await stack.enter_async_context(HomesServiceStub(channel, **connection.for_calls()).backup())
             )
         for step in range(_STEPS + 1):
-            for stream in streams:
-                await stream.send_message(BackupRequest(actors=stream is streams[0]), end=step == _STEPS)
+            for stream, request in zip(streams, requests.values(), strict=True):
+                await stream.send_message(request, end=step == _STEPS)
             for stream in streams if step < _STEPS else ():
                 if await _receive(stream) is None:
                     raise CommandError("a node ended the backup early")
@@ -92,7 +116,6 @@ async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions
                     if snapshots < 2 or part.view is not None or part.records or part.actors is not None:
                         writer.add(part)
                         progress.update(writer.size)
-    return first.raft
 
 
 async def _receive(stream: "ClientStream[BackupRequest, StatePart]") -> StatePart | None:

@@ -13,6 +13,7 @@ from orbit_net._actors.node.backup.actor_records import count_actors
 from orbit_net._actors.node.backup.file import Backup, read_any_backup
 from orbit_net._actors.node.configuration.sources import FILE_VARIABLE
 from orbit_net._base.log.escape import printable
+from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.files import full_sync
@@ -22,7 +23,7 @@ ConfigFile = Annotated[
 ]
 Bump = Annotated[
     int,
-    typer.Option(min=1, max=10**15, metavar="N", help="Add so much to the revision, so that it does not go down."),
+    typer.Option(min=1, max=10**15, metavar="N", help="Add so much to the revision and the log index."),
 ]
 
 
@@ -68,7 +69,7 @@ def replacing(file: Path) -> Iterator[BinaryIO]:
             part.unlink()
 
 
-def read_file(file: Path) -> Backup:
+def read_file(file: Path) -> Backup | EmbeddedBackup:
     """Verify and read a backup. Raises :class:`CommandError` and :class:`DecodeError`."""
     try:
         with Progress("verifying") as progress:
@@ -77,8 +78,18 @@ def read_file(file: Path) -> Backup:
         raise CommandError(f"{file} cannot be read: {error.strerror or error}") from error
 
 
-def summary(backup: Backup) -> dict[str, int]:
+def read_shards(file: Path) -> Backup:
+    """Read like :func:`read_file`, for a command that needs the shards of ``OrbitNode`` instances."""
+    backup = read_file(file)
+    if isinstance(backup, EmbeddedBackup):
+        raise CommandError(f"{file} is a backup of EmbeddedNode instances, and has no shards")
+    return backup
+
+
+def summary(backup: Backup | EmbeddedBackup) -> dict[str, int]:
     """Return the figures of a backup."""
+    if isinstance(backup, EmbeddedBackup):
+        return backup.summary()
     known: dict[str, int] = {}
     if (keyspace := backup.keyspace) is not None:
         keys, leases = keyspace.versions.count(b"", None), len(keyspace.leases.seconds)

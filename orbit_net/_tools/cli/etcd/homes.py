@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from orbit_net._actors.homes.core import names, shards_of
-from orbit_net._actors.homes.encoding import encode_states, view_from_proto
+from orbit_net._actors.homes.encoding import view_from_proto
+from orbit_net._operations.backup.parts import encode_states
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import RpcError
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.node.backup.file import Backup
     from orbit_net._tools.cli.connection import ConnectionOptions
     from orbit_net.client import Channel
+    from orbit_net.proto.orbit.node import GetHomesResponse
 
 
 _ANSWER = 10.0
@@ -60,14 +62,21 @@ class Removal(NamedTuple):
     backup: Backup | None
 
 
-async def homes_of(channel: Channel, connection: ConnectionOptions) -> Homes | None:
-    """Return a node's homes; None for a server that is no ``OrbitNode``, such as etcd."""
+async def response_of(channel: Channel, connection: ConnectionOptions) -> GetHomesResponse | None:
+    """Return a node's response to ``GetHomes``; None for a server that lacks the method, such as etcd."""
     try:
-        answer = await HomesServiceStub(channel, **connection.for_calls()).get_homes(GetHomesRequest(), timeout=_ANSWER)
+        return await HomesServiceStub(channel, **connection.for_calls()).get_homes(GetHomesRequest(), timeout=_ANSWER)
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
             return None
         raise
+
+
+async def homes_of(channel: Channel, connection: ConnectionOptions) -> Homes | None:
+    """Return a node's homes; None for a server that is no ``OrbitNode``."""
+    answer = await response_of(channel, connection)
+    if answer is None or answer.embedded is not None:
+        return None
     addresses = {NodeId.parse(name): address for name, address in answer.addresses.items()}
     view = view_from_proto(answer.view)
     return Homes(view, addresses, answer.transactional, answer.raft, answer.keyspace, answer.problem)
@@ -79,8 +88,7 @@ async def ask_homes(target: str, connection: ConnectionOptions) -> Homes:
         homes = await homes_of(channel, connection)
     if homes is None:
         raise CommandError(
-            f"{target} does not record the locations of transactional state: this command needs an OrbitNode. "
-            "A program that embeds RaftConsensus backs up its own state machine: see 'Running Raft' in the manual"
+            f"{target} does not record the locations of transactional state: this command needs an OrbitNode"
         )
     return homes
 

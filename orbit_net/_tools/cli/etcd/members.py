@@ -12,7 +12,7 @@ from orbit_net._actors.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.etcd.errors import BAD_URLS
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_file
+from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_shards
 from orbit_net._tools.cli.etcd.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
 from orbit_net._tools.cli.etcd.output import print_json
 from orbit_net._tools.cli.etcd.session import NEEDS_GROUP, ClusterTarget, any_member, find_member, members_of
@@ -127,7 +127,7 @@ def remove(
     """
     if backup is not None and not accept_loss:
         raise CommandError("--backup needs --accept-loss", 2)
-    removal = Removal(to, accept_loss, None if backup is None else read_file(backup))
+    removal = Removal(to, accept_loss, None if backup is None else read_shards(backup))
     answer = anyio.run(_remove, target, member, removal, connection)
     if answer is None:
         print("{}" if json else printable(f"Nothing is left to do for {member} but to delete it from [peers]"))
@@ -195,7 +195,7 @@ def accept(target: Target, *, backup: LossBackup = None, connection: ConnectionO
 
         orbit-net members accept-loss --plaintext localhost:50052 --backup cluster.backup
     """
-    saved = None if backup is None else read_file(backup)
+    saved = None if backup is None else read_shards(backup)
 
     async def run() -> tuple[str, int, str]:
         first = await ask_homes(target, connection)

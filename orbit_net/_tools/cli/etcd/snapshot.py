@@ -7,14 +7,20 @@ from typing import Annotated
 import anyio
 import typer
 
+from orbit_net._actors.node.backup.file import Backup
 from orbit_net._actors.node.backup.recovery import BUMP
 from orbit_net._actors.node.backup.recovery import restore as restore_folder
 from orbit_net._actors.node.store.backend import store_kind
 from orbit_net._base.log.escape import printable
+from orbit_net._node.folder import DataFolder
+from orbit_net._node.restore import restore_embedded
+from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
+from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
+from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig
 from orbit_net.proto.etcdserverpb import SnapshotRequest
 from orbit_net.proto.etcdserverpb.services import MaintenanceStub
@@ -66,25 +72,67 @@ def status(file: File, *, json: Json = False) -> None:
 
 
 @app.command()
-def restore(file: File, *, config: ConfigFile = None, bump_revision: Bump = BUMP, json: Json = False) -> None:
+def restore(
+    file: File,
+    *,
+    config: ConfigFile = None,
+    name: Annotated[str | None, typer.Option(help="The name of an EmbeddedNode, in place of --config.")] = None,
+    data: Annotated[Path | None, typer.Option(metavar="FOLDER", help="The data folder of that node.")] = None,
+    bump_revision: Bump = BUMP,
+    json: Json = False,
+) -> None:
     """Restore a file of 'backup' or 'snapshot save' into the empty data folder of a stopped node.
 
-    Run it for every node in [peers], with the same file and options, and then start them. Their names, addresses and
-    number may differ from those of the saved cluster. Durable actors go to the node's state store, which must be empty.
+    Run it for every node, with the same file and --bump-revision, and then start them. Their addresses may differ from
+    those of the saved cluster, and for OrbitNodes also their names and number. Durable actors go to the node's state
+    store, which must be empty.
 
     Example::
 
         orbit-net snapshot restore cluster.backup --config a.toml
+        orbit-net snapshot restore group.backup --name a --data data/a
     """
-    node = NodeConfig.load(config)
     backup = read_file(file)
-    with Progress(f"writing {node.folder}"):
-        states = restore_folder(backup, node, bump=bump_revision)
-    known = summary(backup) | {"states": states}
+    if isinstance(backup, EmbeddedBackup):
+        _restore_embedded(backup, *_embedded_node(config, name, data), bump=bump_revision, json=json)
+    elif name is None and data is None:
+        _restore_orbit_node(backup, NodeConfig.load(config), bump=bump_revision, json=json)
+    else:
+        raise CommandError(
+            f"{file} is no backup of EmbeddedNode instances: pass --config in place of --name and --data"
+        )
+
+
+def _embedded_node(config: Path | None, name: str | None, data: Path | None) -> tuple[NodeId, DataFolder]:
+    if name is not None and data is not None:
+        return NodeId(name), DataFolder(data)
+    if name is None and data is None and config is not None:
+        node = NodeConfig.load(config)
+        if node.folder is not None:
+            return node.node_id, DataFolder(node.folder)
+    raise CommandError("this is a backup of EmbeddedNode instances: pass one node's --name and its --data folder")
+
+
+def _restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *, bump: int, json: bool) -> None:
+    with Progress(f"writing {folder.path}"):
+        restore_embedded(backup, node, folder, bump=bump)
+    _print_restored(node.key, str(folder.path), summary(backup), json=json)
+
+
+def _print_restored(name: str, folder: str | None, known: dict[str, int], *, json: bool) -> None:
     if json:
-        print(json_format.dumps({"node": node.node.name, "folder": node.folder, **known}))
+        print(json_format.dumps({"node": name, "folder": folder, **known}))
+    else:
+        print(printable(f"Restored {name} in {folder}: {as_line(known)}"))
+
+
+def _restore_orbit_node(backup: Backup, node: NodeConfig, *, bump: int, json: bool) -> None:
+    with Progress(f"writing {node.folder}"):
+        states = restore_folder(backup, node, bump=bump)
+    known = summary(backup) | {"states": states}
+    _print_restored(node.node_id.key, node.folder, known, json=json)
+    if json:
         return
-    print(printable(f"Restored {node.node.name} in {node.folder}: {as_line(known)}"))
     if "actors" in known:
         print(f"The actors are in the state store that this configuration selects: {store_kind(node).name.lower()}")
     if not (backup.sections or backup.unsharded):

@@ -34,6 +34,7 @@ from orbit_net._transports.transactions.claims.peers import hosts_by_name
 from orbit_net._transports.transactions.claims.plan import Plan, plan_claim
 from orbit_net._transports.transactions.claims.rules import Judge, obsolete_replaces
 from orbit_net._transports.transactions.participating.log_query import has_other_log
+from orbit_net._transports.transactions.placement.pause import Pause
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
 from orbit_net._transports.transactions.storage.marks import HOSTS, REPLICATING, read_mark
 from orbit_net._transports.transactions.storage.starts import add_start
@@ -86,6 +87,7 @@ class Agreement:
         self.service = service
         self.failure: OrbitError | None = None
         """Why the node must stop."""
+        self.pause = Pause(peers.own)
         self._peers = peers
         self._host = host
         self._messenger = messenger
@@ -158,6 +160,11 @@ class Agreement:
         """Whether the log is known to be the one that the cluster expects on this node."""
         plan = self._current
         return self.failure is None and (plan.is_established or self._is_confirmed(plan))
+
+    @property
+    def pinned_types(self) -> frozenset[str]:
+        """The actor types that the program is known to place with ``node=``."""
+        return self._placement.pinned_types
 
     def _is_waiting(self, actor_type: str) -> bool:
         plan = self._current
@@ -425,8 +432,9 @@ class Agreement:
         self._placement.check_read(actor)
 
     def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
-        """Raise like :meth:`check_state`."""
+        """Raise like :meth:`check_state`, and during a backup."""
         self._check_agreed(actor)
+        self.pause.check_vote()
         self._placement.check_vote(actor, transaction_id)
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.aio.tasks import start_shared
 from orbit_net._transports.common.feature_settings import ParticipantConfig
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
 from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core.records import Stored
-from orbit_net._transports.transactions.participating.host import Admission
 from orbit_net._transports.transactions.participating.participants import host_of
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog, Votes, local_directory
 from orbit_net.model import NodeId
@@ -19,25 +18,27 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._transports.transactions.node import TransactionNode
+    from orbit_net._transports.transactions.participating.host import Admission, ParticipantHost
     from orbit_net._transports.transactions.participating.participants import DurableParticipants
+    from orbit_net._transports.transactions.placement.pause import Pause
     from orbit_net.model import AddressableReference
 
 
-class Custodian(Admission, Protocol):
-    """An admission that replaces the node's own, and also guards its coordinator."""
-
-    async def wait_resumed(self) -> None:
-        """Wait until a transaction may begin. Always a checkpoint."""
+async def export_states(host: ParticipantHost) -> Stored:
+    """Return the committed states and the history of this moment, once they are durable."""
+    stored = host.core.export()
+    await host.driver.sync()
+    return stored
 
 
 class Custody:
-    """Puts the state of ``node`` under the control of ``admission``."""
+    """Puts the state of ``node`` under the control of ``admission``, and lets ``pause`` hold its coordinator."""
 
-    def __init__(self, node: TransactionNode, admission: Custodian) -> None:
+    def __init__(self, node: TransactionNode, admission: Admission, pause: Pause) -> None:
         self._host = host_of(node.participants)
         self._core = self._host.core
         self._host.admit_with(admission)
-        engine_of(node.coordinator).before_begin = admission.wait_resumed
+        engine_of(node.coordinator).before_begin = pause.wait_resumed
 
     @property
     def log_id(self) -> int | None:
@@ -55,10 +56,8 @@ class Custody:
         return actor in self._core.states
 
     async def export(self) -> Stored:
-        """Return the committed states and the history of this moment, once they are durable."""
-        stored = self._core.export()
-        await self._host.driver.sync()
-        return stored
+        """Return what :func:`export_states` does."""
+        return await export_states(self._host)
 
     async def add(self, stored: Stored) -> None:
         """Add states and history durably. Raises :class:`StorageError`."""

@@ -6,16 +6,18 @@ from typing import Final
 
 COMMIT: Final = "commit/"
 """With a UUID: the record of a commit that its hosted participants have not all acknowledged."""
+STATE: Final = "state/"
+TYPE: Final = "type/"
 
 
 def state_row(actor_type: str, key: str) -> str:
     """Return the row of an actor's state as JSON. An actor in its initial state has none."""
-    return f"state/{len(actor_type)}/{actor_type}/{key}"
+    return f"{STATE}{len(actor_type)}/{actor_type}/{key}"
 
 
 def type_row(actor_type: str) -> str:
     """Return the row that exists once the group has all states of an actor type."""
-    return f"type/{actor_type}"
+    return TYPE + actor_type
 
 
 def moved_row(actor_type: str, host: str) -> str:

@@ -20,6 +20,8 @@ __all__ = [
     "CheckSchemaResponse",
     "DrainRequest",
     "DrainResponse",
+    "EmbeddedLayout",
+    "EmbeddedSection",
     "FailingPeerReport",
     "GetHomesRequest",
     "GetHomesResponse",
@@ -178,6 +180,9 @@ class BackupRequest(_pb.Message, name="orbit.node.BackupRequest", pool=default_m
     one node.
     """
 
+    raft: "bool" = _pb.declare(2, "bool")
+    """In the first request to one EmbeddedNode: also send the snapshot of its Raft group."""
+
 
 @_pb.dataclass
 class ChangeGroupRequest(_pb.Message, name="orbit.node.ChangeGroupRequest", pool=default_message_pool):
@@ -252,6 +257,37 @@ class DrainResponse(_pb.Message, name="orbit.node.DrainResponse", pool=default_m
 
 
 @_pb.dataclass
+class EmbeddedLayout(_pb.Message, name="orbit.node.EmbeddedLayout", pool=default_message_pool):
+    """What a backup of EmbeddedNode instances needs, according to one of them."""
+
+    node: "str" = _pb.declare(1, "string")
+    """The node, as `namespace:name`."""
+
+    hosts: "list[str]" = _pb.declare(2, "string", repeated=True)
+    """The nodes that host participants."""
+
+    has_group: "bool" = _pb.declare(3, "bool")
+    """Whether some of the nodes form a Raft group."""
+
+
+@_pb.dataclass
+class EmbeddedSection(_pb.Message, name="orbit.node.EmbeddedSection", pool=default_message_pool):
+    """Describes an EmbeddedNode in a backup."""
+
+    node: "str" = _pb.declare(1, "string")
+    """The node, as `namespace:name`."""
+
+    peers: "list[str]" = _pb.declare(2, "string", repeated=True)
+    """Its peers, including itself."""
+
+    stored_types: "list[str]" = _pb.declare(3, "string", repeated=True)
+    """The types of the built-in participants that it hosts."""
+
+    pinned_types: "list[str]" = _pb.declare(4, "string", repeated=True)
+    """Those of them that the program has placed there itself."""
+
+
+@_pb.dataclass
 class FailingPeerReport(_pb.Message, name="orbit.node.FailingPeerReport", pool=default_message_pool):
     """A peer to which a node's connections fail."""
 
@@ -291,6 +327,9 @@ class GetHomesResponse(_pb.Message, name="orbit.node.GetHomesResponse", pool=def
 
     problem: "str" = _pb.declare(6, "string")
     """Why it rejects transactions; empty if it does not."""
+
+    embedded: "EmbeddedLayout | None" = _pb.declare(7, "message", optional=True)
+    """Set by an EmbeddedNode, in place of `view`. Its `problem` says why it is not ready. It also serves only Backup."""
 
 
 @_pb.dataclass
@@ -783,6 +822,9 @@ class SnapshotHead(_pb.Message, name="orbit.node.SnapshotHead", pool=default_mes
     keyspace: "bool" = _pb.declare(3, "bool")
     """Whether the state machine is the key space."""
 
+    voters: "list[str]" = _pb.declare(4, "string", repeated=True)
+    """Of EmbeddedNode instances: the voters of the group."""
+
 
 @_pb.dataclass
 class Starts(_pb.Message, name="orbit.node.Starts", pool=default_message_pool):
@@ -818,6 +860,9 @@ class StatePart(_pb.Message, name="orbit.node.StatePart", pool=default_message_p
 
     actors: "ActorRecords | None" = _pb.declare(5, "message", optional=True)
     """Records of the state store. An empty store sends one empty page."""
+
+    embedded: "EmbeddedSection | None" = _pb.declare(6, "message", optional=True)
+    """Starts the transactional state of an EmbeddedNode, in place of `view`."""
 
 
 @_pb.dataclass
@@ -876,28 +921,35 @@ _pb.register_files(
         b"\x01(\x0b2\x12.orbit.node.StartsR\x06starts\"\xb8\x01\x0a\x06Starts\x12\x15\x0a\x06log_id\x18\x01 \x01(\x06R"
         b"\x05logId\x12\x1c\x0a\x09announced\x18\x02 \x03(\x06R\x09announced\x12<\x0a\x08recorded\x18\x03 \x03(\x0b2 ."
         b"orbit.node.Starts.RecordedEntryR\x08recorded\x1a;\x0a\x0dRecordedEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x06R"
-        b"\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"\x11\x0a\x0fGetHomesRequest\"\xb6\x02"
+        b"\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"\x11\x0a\x0fGetHomesRequest\"\xee\x02"
         b"\x0a\x10GetHomesResponse\x12)\x0a\x04view\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12I\x0a\x09a"
         b"ddresses\x18\x02 \x03(\x0b2+.orbit.node.GetHomesResponse.AddressesEntryR\x09addresses\x12$\x0a\x0dtransactio"
         b"nal\x18\x03 \x01(\x08R\x0dtransactional\x12\x12\x0a\x04raft\x18\x04 \x01(\x08R\x04raft\x12\x1a\x0a\x08keyspa"
-        b"ce\x18\x05 \x01(\x08R\x08keyspace\x12\x18\x0a\x07problem\x18\x06 \x01(\x09R\x07problem\x1a<\x0a\x0eAddresses"
-        b"Entry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028"
-        b"\x01\"!\x0a\x0fHandOverRequest\x12\x0e\x0a\x02to\x18\x01 \x01(\x09R\x02to\"A\x0a\x11AcceptLossRequest\x12"
-        b"\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records\"'\x0a\x0dB"
-        b"ackupRequest\x12\x16\x0a\x06actors\x18\x01 \x01(\x08R\x06actors\"\xcc\x01\x0a\x09StatePart\x12)\x0a\x04view"
-        b"\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records"
-        b"\x12,\x0a\x04raft\x18\x03 \x01(\x0b2\x18.orbit.node.SnapshotHeadR\x04raft\x12\x1a\x0a\x08snapshot\x18\x04 "
-        b"\x01(\x0cR\x08snapshot\x120\x0a\x06actors\x18\x05 \x01(\x0b2\x18.orbit.node.ActorRecordsR\x06actors\"A\x0a"
-        b"\x0cActorRecords\x121\x0a\x07records\x18\x01 \x03(\x0b2\x17.orbit.node.ActorRecordR\x07records\"V\x0a\x0bAct"
-        b"orRecord\x12\x14\x0a\x05actor\x18\x01 \x01(\x09R\x05actor\x12\x12\x0a\x04data\x18\x02 \x01(\x0cR\x04data\x12"
-        b"\x15\x0a\x03due\x18\x03 \x01(\x03H\x00R\x03due\x88\x01\x01B\x06\x0a\x04_due\"T\x0a\x0cSnapshotHead\x12\x14"
-        b"\x0a\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\x0a\x08keys"
-        b"pace\x18\x03 \x01(\x08R\x08keyspace2\x99\x03\x0a\x0cHomesService\x12=\x0a\x0dExchangeViews\x12\x15.orbit.nod"
-        b"e.HomesView\x1a\x15.orbit.node.HomesView\x12=\x0a\x0bImportState\x12\x15.orbit.node.StatePart\x1a\x15.orbit."
-        b"node.HomesView(\x01\x12E\x0a\x08GetHomes\x12\x1b.orbit.node.GetHomesRequest\x1a\x1c.orbit.node.GetHomesRespo"
-        b"nse\x12>\x0a\x08HandOver\x12\x1b.orbit.node.HandOverRequest\x1a\x15.orbit.node.HomesView\x12D\x0a\x0aAcceptL"
-        b"oss\x12\x1d.orbit.node.AcceptLossRequest\x1a\x15.orbit.node.HomesView(\x01\x12>\x0a\x06Backup\x12\x19.orbit."
-        b"node.BackupRequest\x1a\x15.orbit.node.StatePart(\x010\x01b\x06proto3",
+        b"ce\x18\x05 \x01(\x08R\x08keyspace\x12\x18\x0a\x07problem\x18\x06 \x01(\x09R\x07problem\x126\x0a\x08embedded"
+        b"\x18\x07 \x01(\x0b2\x1a.orbit.node.EmbeddedLayoutR\x08embedded\x1a<\x0a\x0eAddressesEntry\x12\x10\x0a\x03key"
+        b"\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"W\x0a\x0eEmbeddedLayo"
+        b"ut\x12\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b"
+        b"\x0a\x09has_group\x18\x03 \x01(\x08R\x08hasGroup\"!\x0a\x0fHandOverRequest\x12\x0e\x0a\x02to\x18\x01 \x01("
+        b"\x09R\x02to\"A\x0a\x11AcceptLossRequest\x12\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x18\x0a\x07record"
+        b"s\x18\x02 \x01(\x0cR\x07records\";\x0a\x0dBackupRequest\x12\x16\x0a\x06actors\x18\x01 \x01(\x08R\x06actors"
+        b"\x12\x12\x0a\x04raft\x18\x02 \x01(\x08R\x04raft\"\x85\x02\x0a\x09StatePart\x12)\x0a\x04view\x18\x01 \x01("
+        b"\x0b2\x15.orbit.node.HomesViewR\x04view\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records\x12,\x0a\x04raf"
+        b"t\x18\x03 \x01(\x0b2\x18.orbit.node.SnapshotHeadR\x04raft\x12\x1a\x0a\x08snapshot\x18\x04 \x01(\x0cR\x08snap"
+        b"shot\x120\x0a\x06actors\x18\x05 \x01(\x0b2\x18.orbit.node.ActorRecordsR\x06actors\x127\x0a\x08embedded\x18"
+        b"\x06 \x01(\x0b2\x1b.orbit.node.EmbeddedSectionR\x08embedded\"\x81\x01\x0a\x0fEmbeddedSection\x12\x12\x0a\x04"
+        b"node\x18\x01 \x01(\x09R\x04node\x12\x14\x0a\x05peers\x18\x02 \x03(\x09R\x05peers\x12!\x0a\x0cstored_types"
+        b"\x18\x03 \x03(\x09R\x0bstoredTypes\x12!\x0a\x0cpinned_types\x18\x04 \x03(\x09R\x0bpinnedTypes\"A\x0a\x0cActo"
+        b"rRecords\x121\x0a\x07records\x18\x01 \x03(\x0b2\x17.orbit.node.ActorRecordR\x07records\"V\x0a\x0bActorRecord"
+        b"\x12\x14\x0a\x05actor\x18\x01 \x01(\x09R\x05actor\x12\x12\x0a\x04data\x18\x02 \x01(\x0cR\x04data\x12\x15\x0a"
+        b"\x03due\x18\x03 \x01(\x03H\x00R\x03due\x88\x01\x01B\x06\x0a\x04_due\"l\x0a\x0cSnapshotHead\x12\x14\x0a\x05in"
+        b"dex\x18\x01 \x01(\x04R\x05index\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\x0a\x08keyspace\x18"
+        b"\x03 \x01(\x08R\x08keyspace\x12\x16\x0a\x06voters\x18\x04 \x03(\x09R\x06voters2\x99\x03\x0a\x0cHomesService"
+        b"\x12=\x0a\x0dExchangeViews\x12\x15.orbit.node.HomesView\x1a\x15.orbit.node.HomesView\x12=\x0a\x0bImportState"
+        b"\x12\x15.orbit.node.StatePart\x1a\x15.orbit.node.HomesView(\x01\x12E\x0a\x08GetHomes\x12\x1b.orbit.node.GetH"
+        b"omesRequest\x1a\x1c.orbit.node.GetHomesResponse\x12>\x0a\x08HandOver\x12\x1b.orbit.node.HandOverRequest\x1a"
+        b"\x15.orbit.node.HomesView\x12D\x0a\x0aAcceptLoss\x12\x1d.orbit.node.AcceptLossRequest\x1a\x15.orbit.node.Hom"
+        b"esView(\x01\x12>\x0a\x06Backup\x12\x19.orbit.node.BackupRequest\x1a\x15.orbit.node.StatePart(\x010\x01b\x06p"
+        b"roto3",
         'orbit/node/operator.proto':
         b"\x0a\x19orbit/node/operator.proto\x12\x0aorbit.node\",\x0a\x10GetReportRequest\x12\x18\x0a\x07refresh\x18"
         b"\x01 \x01(\x08R\x07refresh\"\xe0\x05\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06n"

@@ -15,27 +15,33 @@ FILES: tuple[bytes, ...] = (
     b"de.StartsR\x06starts\"\xb8\x01\x0a\x06Starts\x12\x15\x0a\x06log_id\x18\x01 \x01(\x06R\x05logId\x12\x1c\x0a\x09an"
     b"nounced\x18\x02 \x03(\x06R\x09announced\x12<\x0a\x08recorded\x18\x03 \x03(\x0b2 .orbit.node.Starts.RecordedEntry"
     b"R\x08recorded\x1a;\x0a\x0dRecordedEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x06R\x03key\x12\x14\x0a\x05value\x18"
-    b"\x02 \x01(\x06R\x05value:\x028\x01\"\x11\x0a\x0fGetHomesRequest\"\xb6\x02\x0a\x10GetHomesResponse\x12)\x0a\x04vi"
+    b"\x02 \x01(\x06R\x05value:\x028\x01\"\x11\x0a\x0fGetHomesRequest\"\xee\x02\x0a\x10GetHomesResponse\x12)\x0a\x04vi"
     b"ew\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12I\x0a\x09addresses\x18\x02 \x03(\x0b2+.orbit.node.Get"
     b"HomesResponse.AddressesEntryR\x09addresses\x12$\x0a\x0dtransactional\x18\x03 \x01(\x08R\x0dtransactional\x12\x12"
     b"\x0a\x04raft\x18\x04 \x01(\x08R\x04raft\x12\x1a\x0a\x08keyspace\x18\x05 \x01(\x08R\x08keyspace\x12\x18\x0a\x07pr"
-    b"oblem\x18\x06 \x01(\x09R\x07problem\x1a<\x0a\x0eAddressesEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12"
-    b"\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"!\x0a\x0fHandOverRequest\x12\x0e\x0a\x02to\x18\x01 \x01"
-    b"(\x09R\x02to\"A\x0a\x11AcceptLossRequest\x12\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x18\x0a\x07records"
-    b"\x18\x02 \x01(\x0cR\x07records\"'\x0a\x0dBackupRequest\x12\x16\x0a\x06actors\x18\x01 \x01(\x08R\x06actors\"\xcc"
-    b"\x01\x0a\x09StatePart\x12)\x0a\x04view\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12\x18\x0a\x07recor"
-    b"ds\x18\x02 \x01(\x0cR\x07records\x12,\x0a\x04raft\x18\x03 \x01(\x0b2\x18.orbit.node.SnapshotHeadR\x04raft\x12"
-    b"\x1a\x0a\x08snapshot\x18\x04 \x01(\x0cR\x08snapshot\x120\x0a\x06actors\x18\x05 \x01(\x0b2\x18.orbit.node.ActorRe"
-    b"cordsR\x06actors\"A\x0a\x0cActorRecords\x121\x0a\x07records\x18\x01 \x03(\x0b2\x17.orbit.node.ActorRecordR\x07re"
-    b"cords\"V\x0a\x0bActorRecord\x12\x14\x0a\x05actor\x18\x01 \x01(\x09R\x05actor\x12\x12\x0a\x04data\x18\x02 \x01("
-    b"\x0cR\x04data\x12\x15\x0a\x03due\x18\x03 \x01(\x03H\x00R\x03due\x88\x01\x01B\x06\x0a\x04_due\"T\x0a\x0cSnapshotH"
-    b"ead\x12\x14\x0a\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\x0a"
-    b"\x08keyspace\x18\x03 \x01(\x08R\x08keyspace2\x99\x03\x0a\x0cHomesService\x12=\x0a\x0dExchangeViews\x12\x15.orbit"
-    b".node.HomesView\x1a\x15.orbit.node.HomesView\x12=\x0a\x0bImportState\x12\x15.orbit.node.StatePart\x1a\x15.orbit."
-    b"node.HomesView(\x01\x12E\x0a\x08GetHomes\x12\x1b.orbit.node.GetHomesRequest\x1a\x1c.orbit.node.GetHomesResponse"
-    b"\x12>\x0a\x08HandOver\x12\x1b.orbit.node.HandOverRequest\x1a\x15.orbit.node.HomesView\x12D\x0a\x0aAcceptLoss\x12"
-    b"\x1d.orbit.node.AcceptLossRequest\x1a\x15.orbit.node.HomesView(\x01\x12>\x0a\x06Backup\x12\x19.orbit.node.Backup"
-    b"Request\x1a\x15.orbit.node.StatePart(\x010\x01b\x06proto3",
+    b"oblem\x18\x06 \x01(\x09R\x07problem\x126\x0a\x08embedded\x18\x07 \x01(\x0b2\x1a.orbit.node.EmbeddedLayoutR\x08em"
+    b"bedded\x1a<\x0a\x0eAddressesEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x12\x14\x0a\x05value\x18\x02 \x01"
+    b"(\x09R\x05value:\x028\x01\"W\x0a\x0eEmbeddedLayout\x12\x12\x0a\x04node\x18\x01 \x01(\x09R\x04node\x12\x14\x0a"
+    b"\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09has_group\x18\x03 \x01(\x08R\x08hasGroup\"!\x0a\x0fHandOver"
+    b"Request\x12\x0e\x0a\x02to\x18\x01 \x01(\x09R\x02to\"A\x0a\x11AcceptLossRequest\x12\x12\x0a\x04node\x18\x01 \x01("
+    b"\x09R\x04node\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07records\";\x0a\x0dBackupRequest\x12\x16\x0a\x06actors"
+    b"\x18\x01 \x01(\x08R\x06actors\x12\x12\x0a\x04raft\x18\x02 \x01(\x08R\x04raft\"\x85\x02\x0a\x09StatePart\x12)\x0a"
+    b"\x04view\x18\x01 \x01(\x0b2\x15.orbit.node.HomesViewR\x04view\x12\x18\x0a\x07records\x18\x02 \x01(\x0cR\x07recor"
+    b"ds\x12,\x0a\x04raft\x18\x03 \x01(\x0b2\x18.orbit.node.SnapshotHeadR\x04raft\x12\x1a\x0a\x08snapshot\x18\x04 \x01"
+    b"(\x0cR\x08snapshot\x120\x0a\x06actors\x18\x05 \x01(\x0b2\x18.orbit.node.ActorRecordsR\x06actors\x127\x0a\x08embe"
+    b"dded\x18\x06 \x01(\x0b2\x1b.orbit.node.EmbeddedSectionR\x08embedded\"\x81\x01\x0a\x0fEmbeddedSection\x12\x12\x0a"
+    b"\x04node\x18\x01 \x01(\x09R\x04node\x12\x14\x0a\x05peers\x18\x02 \x03(\x09R\x05peers\x12!\x0a\x0cstored_types"
+    b"\x18\x03 \x03(\x09R\x0bstoredTypes\x12!\x0a\x0cpinned_types\x18\x04 \x03(\x09R\x0bpinnedTypes\"A\x0a\x0cActorRec"
+    b"ords\x121\x0a\x07records\x18\x01 \x03(\x0b2\x17.orbit.node.ActorRecordR\x07records\"V\x0a\x0bActorRecord\x12\x14"
+    b"\x0a\x05actor\x18\x01 \x01(\x09R\x05actor\x12\x12\x0a\x04data\x18\x02 \x01(\x0cR\x04data\x12\x15\x0a\x03due\x18"
+    b"\x03 \x01(\x03H\x00R\x03due\x88\x01\x01B\x06\x0a\x04_due\"l\x0a\x0cSnapshotHead\x12\x14\x0a\x05index\x18\x01 "
+    b"\x01(\x04R\x05index\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\x0a\x08keyspace\x18\x03 \x01(\x08R"
+    b"\x08keyspace\x12\x16\x0a\x06voters\x18\x04 \x03(\x09R\x06voters2\x99\x03\x0a\x0cHomesService\x12=\x0a\x0dExchang"
+    b"eViews\x12\x15.orbit.node.HomesView\x1a\x15.orbit.node.HomesView\x12=\x0a\x0bImportState\x12\x15.orbit.node.Stat"
+    b"ePart\x1a\x15.orbit.node.HomesView(\x01\x12E\x0a\x08GetHomes\x12\x1b.orbit.node.GetHomesRequest\x1a\x1c.orbit.no"
+    b"de.GetHomesResponse\x12>\x0a\x08HandOver\x12\x1b.orbit.node.HandOverRequest\x1a\x15.orbit.node.HomesView\x12D"
+    b"\x0a\x0aAcceptLoss\x12\x1d.orbit.node.AcceptLossRequest\x1a\x15.orbit.node.HomesView(\x01\x12>\x0a\x06Backup\x12"
+    b"\x19.orbit.node.BackupRequest\x1a\x15.orbit.node.StatePart(\x010\x01b\x06proto3",
     # orbit/node/operator.proto
     b"\x0a\x19orbit/node/operator.proto\x12\x0aorbit.node\",\x0a\x10GetReportRequest\x12\x18\x0a\x07refresh\x18\x01 "
     b"\x01(\x08R\x07refresh\"\xe0\x05\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12"
@@ -160,6 +166,11 @@ COMMENTS: dict[str, str] = {
     'orbit.node.GetHomesResponse.raft': 'Whether it is a member of Raft.',
     'orbit.node.GetHomesResponse.keyspace': "Whether Raft replicates the key space, and not a state machine of the program's own.",
     'orbit.node.GetHomesResponse.problem': 'Why it rejects transactions; empty if it does not.',
+    'orbit.node.GetHomesResponse.embedded': 'Set by an EmbeddedNode, in place of `view`. Its `problem` says why it is not ready. It also serves only Backup.',
+    'orbit.node.EmbeddedLayout': 'What a backup of EmbeddedNode instances needs, according to one of them.',
+    'orbit.node.EmbeddedLayout.node': 'The node, as `namespace:name`.',
+    'orbit.node.EmbeddedLayout.hosts': 'The nodes that host participants.',
+    'orbit.node.EmbeddedLayout.has_group': 'Whether some of the nodes form a Raft group.',
     'orbit.node.HandOverRequest': 'Requests that a node moves its shards.',
     'orbit.node.HandOverRequest.to': 'The receiving node, as `namespace:name`. An interrupted move continues to its original receiver.',
     'orbit.node.AcceptLossRequest': "A piece of an operator's acceptance of a loss.",
@@ -167,12 +178,19 @@ COMMENTS: dict[str, str] = {
     'orbit.node.AcceptLossRequest.records': 'As in StatePart.',
     'orbit.node.BackupRequest': 'Starts the next step of a backup.',
     'orbit.node.BackupRequest.actors': 'In the first request: also send the records of durable actors, unless the key space has them. It is set for only\none node.',
+    'orbit.node.BackupRequest.raft': 'In the first request to one EmbeddedNode: also send the snapshot of its Raft group.',
     'orbit.node.StatePart': "A piece of a node's durable state. A backup file is a sequence of these.",
     'orbit.node.StatePart.view': "Starts the transactional state of the view's node.",
     'orbit.node.StatePart.records': 'Continues it: records of a vote log, one per line, cut at any byte.',
     'orbit.node.StatePart.raft': "Starts the snapshot of Raft's state machine.",
     'orbit.node.StatePart.snapshot': 'Continues it.',
     'orbit.node.StatePart.actors': 'Records of the state store. An empty store sends one empty page.',
+    'orbit.node.StatePart.embedded': 'Starts the transactional state of an EmbeddedNode, in place of `view`.',
+    'orbit.node.EmbeddedSection': 'Describes an EmbeddedNode in a backup.',
+    'orbit.node.EmbeddedSection.node': 'The node, as `namespace:name`.',
+    'orbit.node.EmbeddedSection.peers': 'Its peers, including itself.',
+    'orbit.node.EmbeddedSection.stored_types': 'The types of the built-in participants that it hosts.',
+    'orbit.node.EmbeddedSection.pinned_types': 'Those of them that the program has placed there itself.',
     'orbit.node.ActorRecords': 'A page of the state store.',
     'orbit.node.ActorRecords.records': 'The records, in the order of their IDs.',
     'orbit.node.ActorRecord': 'The state and reminders of one durable actor.',
@@ -183,6 +201,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.SnapshotHead.index': 'The last log entry that it includes.',
     'orbit.node.SnapshotHead.term': 'The term in which it was taken.',
     'orbit.node.SnapshotHead.keyspace': 'Whether the state machine is the key space.',
+    'orbit.node.SnapshotHead.voters': 'Of EmbeddedNode instances: the voters of the group.',
     'orbit.node.HomesService': 'Records which node stores each shard of the transactional state, moves shards, and takes backups.',
     'orbit.node.HomesService.ExchangeViews': "Between nodes: sends the caller's view, and returns the callee's after it has stored what was new.",
     'orbit.node.HomesService.ImportState': 'Between nodes: sends all state of the caller, whose shards the callee takes over.',

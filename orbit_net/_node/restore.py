@@ -1,0 +1,104 @@
+"""Restores an embedded node's part of a backup into its empty folder. Blocking.
+
+The IDs of the new vote logs and of the new group follow from the backup and ``bump`` alone. So nodes that are restored
+separately form one cluster, and they refuse a host that was left out, or that still has its old folder.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import replace
+from hashlib import sha256
+from random import Random
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._transports.common.wal import LocalFiles
+from orbit_net._transports.common.wal.directory import make_directory
+from orbit_net._transports.common.wal.folders import NODE, check_folder
+from orbit_net._transports.raft.core.messages import Snapshot
+from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
+from orbit_net._transports.transactions.storage.hosts import GROUP, Host, write_hosts
+from orbit_net._transports.transactions.storage.marks import PINNED, write_mark
+from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.raft import DurableStorage, HardState, Membership
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from orbit_net._node.folder import DataFolder
+    from orbit_net._operations.backup.embedded import EmbeddedBackup
+    from orbit_net.model import NodeId
+    from orbit_net.proto.orbit.node import SnapshotHead
+
+_UNKNOWN_PATH: Final = "the path that 'orbit-net snapshot restore' was given"
+
+
+def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *, bump: int) -> None:
+    """Write the folder of ``node``, whose log continues ``bump`` entries later.
+
+    Raises :class:`ConfigurationError` and :class:`StorageError`.
+    """
+    if node not in backup.nodes:
+        names = ", ".join(sorted(each.key for each in backup.nodes))
+        raise ConfigurationError(f"the backup has no node {node.key!r}: restore it under the same names, {names}")
+    _prepare(folder)
+    write_mark(folder.restoring, True)
+    _write_votes(backup, node, folder.transactions / "votes", bump)
+    if backup.raft is not None and str(node) in backup.raft.voters:
+        _write_raft(backup, backup.raft, node, folder.raft, bump)
+    write_mark(folder.restoring, None)
+
+
+def _prepare(folder: DataFolder) -> None:
+    try:
+        if any(path.exists() for path in (folder.transactions, folder.raft, folder.path / "homes")):
+            raise StorageError(f"{folder.path} already holds data: move it away, or name an empty folder")
+        check_folder(folder.path, NODE)
+        make_directory(folder.transactions / "votes", LocalFiles())
+    except OSError as error:
+        raise StorageError(f"failed to create {folder.path}: {error}") from error
+
+
+def _new_id(backup: EmbeddedBackup, bump: int, name: str) -> int:
+    """Return a positive number of 63 bits."""
+    digest = sha256(backup.checksum + f"{bump} {name}".encode()).digest()
+    return 1 + (int.from_bytes(digest[:8]) >> 1)
+
+
+class _GivenId(Random):
+    """The source from which a new log draws its ID."""
+
+    def __init__(self, log_id: int) -> None:
+        super().__init__()
+        self._log_id = log_id
+
+    def randrange(self, *limits: Any, **more: Any) -> int:
+        return self._log_id
+
+
+def _write_votes(backup: EmbeddedBackup, node: NodeId, path: Path, bump: int) -> None:
+    hosts = {
+        section.node: Host(frozenset(section.stored_types), _new_id(backup, bump, section.node), _UNKNOWN_PATH)
+        for section, _ in backup.sections.values()
+        if section.stored_types
+    }
+    if node in backup.sections:
+        section, stored = backup.sections[node]
+        if section.stored_types or stored.states:
+            with closing(OfflineVoteLog(path, random=_GivenId(_new_id(backup, bump, section.node)))) as log:
+                log.belong_to(node)
+                log.load()
+                log.add(stored)
+            write_mark(path / PINNED, section.pinned_types or None)
+    if types := backup.replicated_types:
+        hosts[GROUP] = Host(types, log_id=1)
+    write_hosts(path, hosts)
+
+
+def _write_raft(backup: EmbeddedBackup, head: SnapshotHead, node: NodeId, path: Path, bump: int) -> None:
+    members = replace(Membership.of(head.voters), cluster=_new_id(backup, bump, GROUP))
+    term = head.term + 1
+    with closing(DurableStorage(path)) as storage:
+        storage.load()
+        storage.check_owner(str(node), is_empty=True, is_member=True)
+        storage.persist(HardState(term), Snapshot(head.index + bump, term, members, backup.snapshot), ())

@@ -1,0 +1,1 @@
+"""What all kinds of node share to take a backup."""
