@@ -146,6 +146,21 @@ def remove(operator):
     assert states(operator.ask("status", "a", "--interval 0 --strict")).keys() == set("abc")
 
 
+@procedure("Back up")
+def back_up(operator):
+    assert operator.next(2).startswith("nodes ")
+
+
+@procedure("Restore")
+def restore(operator):
+    operator.values.popitem()  # it was written after the backup
+    for name in "abc":
+        operator.lose_disk(name)
+    operator.run(SECTIONS["Deploy"][1])  # without the node that was removed
+    operator.next(7)
+    assert operator.ask("kv get", "a", f"check/{len(operator.values)}") == ""
+
+
 def test_each_section_with_commands_has_a_procedure():
     assert PROCEDURES.keys() == {title for title, commands in SECTIONS.items() if commands}
 

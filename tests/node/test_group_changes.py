@@ -4,6 +4,7 @@ import pytest
 
 from orbit_net.errors import ConfigurationError, NotLeader, OutcomeUnknown, ProposalDropped
 from orbit_net.interceptors import BearerAuthentication
+from orbit_net.health import ServingStatus
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, KeyValueStore, NodeLeave, RaftMember, ReplicatedKeyValue
 from support.embedded_nodes import member, peers_named, running, secret
@@ -60,6 +61,7 @@ async def test_follower_removes_itself_and_can_then_change_nothing(tmp_path):
         with pytest.raises((ProposalDropped, NotLeader)):
             await b.raft.remove_node("c", timeout=1)
         assert voters(a) == "ac"
+        await until(lambda: b.health.get("readiness") is ServingStatus.NOT_SERVING)
 
 
 @pytest.mark.parametrize("caller", ["a", "b"], ids=["leader", "follower"])

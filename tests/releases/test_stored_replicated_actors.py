@@ -9,6 +9,7 @@ import shutil
 
 import pytest
 
+from orbit_net.cli import main
 from orbit_net.errors import StateMachineFailed
 from orbit_net.model import AddressableReference, NodeId
 from orbit_net.raft import (
@@ -49,6 +50,17 @@ async def test_states_receipts_and_the_unfinished_commit_are_read(tmp_path):
             assert (await raft.propose(claim, idempotency_key=key)).result is True
             assert await ReplicatedKeyValue(raft).get(key) == 1
         assert await nodes["a"].snapshot(STATES) == STATES
+
+
+@pytest.mark.slow
+async def test_backup_of_format_3_is_restored(tmp_path):
+    """A running node has written it, after ``transfer(30)`` with the key ``order`` and a sale of 20."""
+    words = ["snapshot", "restore", str(DATA / "embedded-3.backup"), "--name=a", f"--data={tmp_path / 'a'}"]
+    assert main(words) == 0
+    async with bank(tmp_path, "a", hosts={"Till": "a"}, machine=KeyValueStore) as nodes:
+        await nodes["a"].transact(transfer(30), idempotency_key="order")
+        assert await nodes.read("a", ANN, BOB, TILL) == [50, 130, 120]
+        assert await ReplicatedKeyValue(nodes.nodes["a"].raft).get("grün") == {"a": [1, None]}
 
 
 @pytest.mark.slow

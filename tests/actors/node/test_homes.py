@@ -26,7 +26,7 @@ from orbit_net.proto.etcdserverpb import MemberRemoveRequest, PutRequest, RangeR
 from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub
 from orbit_net.proto.orbit.node import AcceptLossRequest, BackupRequest, HandOverRequest, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceStub
-from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
+from orbit_net.raft import HeartBeat, KeyValueStore, ReplicatedKeyValue
 from orbit_net.server import Server
 from orbit_net.status import Status
 from orbit_net.transactions import StateKind, TransactionId, TransactionOperation
@@ -524,6 +524,20 @@ async def put(nodes, name, key):
 
 
 @slow
+async def test_backup_keeps_the_idempotency_keys_beside_the_key_space(tmp_path):
+    async with running(tmp_path, RAFT) as nodes:
+        await nodes.ready("a")
+        await put(nodes, "a", b"before")
+        first = await nodes["a"].raft.propose(HeartBeat(), idempotency_key="once")
+        assert await nodes.cli("backup @ saved", "a") == 0
+        await nodes.stop()
+        assert await nodes.cli(f"snapshot restore saved --config {nodes.configure('c', 'c')}") == 0
+        await nodes.ready("c")
+        assert (await nodes["c"].raft.propose(HeartBeat(), idempotency_key="once")).index == first.index
+        assert (await get(nodes, "c", b"before"))[0] == [b"v"]
+
+
+@slow
 @pytest.mark.parametrize("command", ["backup", "snapshot save"])
 async def test_backup_restores_a_cluster_under_different_node_names(tmp_path, command):
     async with running(tmp_path, RAFT) as nodes:
@@ -617,7 +631,7 @@ async def test_restore_refuses_a_damaged_file_and_a_used_folder(tmp_path, capsys
         for content, reason in [
             (data[:-1], "checksum"),
             (data.replace(b"105", b"106", 1), "checksum"),
-            (data.replace(b"backup 1", b"backup 3"), "newer format"),
+            (data.replace(b"backup 1", b"backup 9"), "newer format"),
             (b"", "not recognised"),
         ]:
             (tmp_path / "bad").write_bytes(content)
