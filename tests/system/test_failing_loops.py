@@ -361,7 +361,8 @@ async def raft_node(way):
         if way != "no leader":
             found |= methods("Raft", node, ask=[VOTE], wait_stopped=[])
         values = raft.ReplicatedKeyValue(node, store)
-        yield found | methods("KeyValue", values, compare_and_set=["k", 1, 2], delete=["k"], get=["k"], put=["k", 1])
+        found |= methods("KeyValue", values, compare_and_set=["k", 1, 2], increment=["k"], put=["k", 1])
+        yield found | methods("KeyValue", values, delete=["k"], get=["k"])
 
 
 @asynccontextmanager
