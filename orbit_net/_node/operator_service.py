@@ -57,6 +57,8 @@ class EmbeddedOperatorService(CommonOperatorService):
     ) -> None:
         self.members = Members(topology, group)
         super().__init__(topology.own, self.members.includes, self.members.addresses, security)
+        # A program may secure only its clients, as with TLS alone. Those behind a local proxy are no operators.
+        self._trusts_loopback = security is None or security.trust_loopback is True
         self.is_stopping = False
         self._topology = topology
         self._transactions = transactions

@@ -31,12 +31,10 @@ if TYPE_CHECKING:
 
 GRACE: Final = 30.0
 """Seconds for the open calls before a stop, as in ``Server.serve``."""
-_OF_OPERATORS: Final = (
-    "/orbit.node.HomesService/",
-    "/orbit.node.OperatorService/",
-    "/orbit.transactions.TransactionService/GetTransactionStatus",
-)
-"""The methods that the command line calls, apart from those of etcd's API."""
+_OF_OPERATORS: Final = ("/orbit.node.HomesService/", "/orbit.node.OperatorService/")
+"""The services of the command line, apart from those of etcd's API."""
+_OUTCOME: Final = "/orbit.transactions.TransactionService/GetTransactionStatus"
+"""The method of the peers that the command line also calls."""
 
 
 class NodeServer(Server):
@@ -64,7 +62,9 @@ class NodeServer(Server):
         self._operator = operator
         etcd = [] if operator.group_services is None else operator.group_services.services
         self._etcd_methods = set(handlers_by_path(etcd))
-        gates = [] if security is None else [self._client_gate(topology.own, security, authenticate)]
+        gates: list[Interceptor[Call]] = []
+        if security is not None:
+            gates = [self._admit_only_operators, self._client_gate(topology.own, security, authenticate)]
         super().__init__(
             [*services, operator, *etcd], tls=None if security is None else security.tls, interceptors=gates
         )
@@ -81,6 +81,20 @@ class NodeServer(Server):
             self._handlers.update(replaced)
             raise
         self._etcd_methods -= paths
+
+    async def _admit_only_operators(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
+        """Close the command line's services to clients. A program's rules for those are about its own services."""
+        if self._is_of_operators(call.method) and not self._operator.is_operator(call.peer):
+            raise GRPCError(
+                Status.UNAUTHENTICATED if _is_anonymous(call.peer) else Status.PERMISSION_DENIED,
+                "this node admits only its operators to this method. Present a member's certificate (--cert), or the "
+                "cluster secret with a member's name (--as-node). Or call it on its machine, with "
+                "ClusterSecurity(trust_loopback=True)",
+            )
+        await proceed(call)
+
+    def _is_of_operators(self, method: str) -> bool:
+        return method in self._etcd_methods or method.startswith(_OF_OPERATORS)
 
     def _client_gate(
         self, own: NodeId, security: ClusterSecurity, authenticate: Interceptor[Call] | None
@@ -99,7 +113,7 @@ class NodeServer(Server):
 
     async def _reject_anonymous(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
         """Close the node's services to clients that have proved nothing, if the program has no rule for its clients."""
-        if call.peer.certificate is None and call.peer.identity is None and self._needs_credentials(call):
+        if _is_anonymous(call.peer) and self._needs_credentials(call):
             raise GRPCError(
                 Status.UNAUTHENTICATED,
                 "this node admits only authenticated callers. Present a certificate or the cluster secret (--cert or "
@@ -108,7 +122,7 @@ class NodeServer(Server):
         await proceed(call)
 
     def _needs_credentials(self, call: Call) -> bool:
-        if call.method in self._etcd_methods or call.method.startswith(_OF_OPERATORS):
+        if call.method == _OUTCOME or self._is_of_operators(call.method):
             return not self._operator.is_operator(call.peer)
         return call.method.startswith("/orbit.") and is_essential(call.method)
 
@@ -121,6 +135,10 @@ class NodeServer(Server):
         if not self._closed:
             await self._step_aside()
         await super().drain(grace)
+
+
+def _is_anonymous(peer: Peer) -> bool:
+    return peer.certificate is None and peer.identity is None
 
 
 def check_identifies_nodes(security: ClusterSecurity | None) -> None:

@@ -111,7 +111,7 @@ def deploy(operator):
 @procedure("Check the group")
 def check(operator):
     assert sorted(states(operator.next()).values()) == [("serving", "follower")] * 2 + [("serving", "leader")]
-    with pytest.raises(RuntimeError, match="only authenticated callers"):
+    with pytest.raises(RuntimeError, match="only its operators"):
         operator.run("orbit-net kv get --plaintext 10.0.0.1:7300 greeting")
 
 

@@ -13,6 +13,7 @@ from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.interceptors import BearerAuthentication
 from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId
+from orbit_net.net import TlsConfig
 from orbit_net.node import EmbeddedNode
 from orbit_net.proto.etcdserverpb import MemberListRequest, PutRequest, RangeRequest
 from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub
@@ -391,28 +392,26 @@ async def statuses_of_all(cli, peers, a, b):
     [
         (secret(SECRET), {}, [], ({ANONYMOUS}, {ANONYMOUS})),
         (secret("the secret of another cluster"), {}, ["--as-node=a"], ({1}, {1})),
-        (secret(SECRET), {}, ["--as-node=stranger"], ({0}, {DENIED})),
-        (secret(SECRET, authorize=lambda call: None), {}, [], ({0}, {DENIED})),
+        (secret(SECRET), {}, ["--as-node=stranger"], ({DENIED}, {DENIED})),
+        (secret(SECRET, authorize=lambda call: None), {}, [], ({ANONYMOUS}, {ANONYMOUS})),
         (secret(SECRET, authorize=lambda call: "closed"), {}, ["--as-node=a"], ({DENIED}, {DENIED})),
         (secret(SECRET), {"authenticate": BearerAuthentication(verify)}, [], ({ANONYMOUS}, {ANONYMOUS})),
         (
             secret(SECRET),
             {"authenticate": BearerAuthentication(verify)},
             ["-H", "authorization: Bearer token-of-ann"],
-            ({0}, {DENIED}),
+            ({ANONYMOUS}, {ANONYMOUS}),
         ),
     ],
     ids=["anonymous", "wrong secret", "no member", "authorized client", "unauthorized member", "no token", "token"],
 )
-async def test_only_an_operator_changes_anything_or_reads_keys(
-    plain, tmp_path, security, options, credentials, expected
-):
+async def test_only_an_operator_changes_or_reads_anything(plain, tmp_path, security, options, credentials, expected):
     plain.options += credentials
     async with guarded(tmp_path, lambda name: security, **options) as cluster:
         assert await statuses_of_all(plain, *cluster) == expected
 
 
-async def test_certificate_of_a_node_operates_and_that_of_a_client_only_shows(plain, tmp_path):
+async def test_certificate_of_a_node_operates_and_that_of_a_client_does_not(plain, tmp_path):
     authority = Authority()
     files = {
         name: NodeFiles(tmp_path, f"tls-{name}", authority, hosts=[*HOSTS, name]).config()
@@ -424,13 +423,23 @@ async def test_certificate_of_a_node_operates_and_that_of_a_client_only_shows(pl
 
     async with guarded(tmp_path, lambda name: ClusterSecurity(tls=files[name])) as (peers, a, b):
         plain.options = presenting(files["client"])
-        assert await statuses_of_all(plain, peers, a, b) == ({0}, {DENIED})
+        assert await statuses_of_all(plain, peers, a, b) == ({DENIED}, {DENIED})
         plain.options = presenting(files["a"])
         assert await plain("kv get", peers["b"], "pin") == "pin\n1234\n"
         assert f"https://{peers['a']}" in await plain("members list", peers["b"])
         await plain("move-leader", peers["b"], "b")
         await plain("members remove", peers["a"], "a")
         assert b.raft.get_cluster_nodes() == [NodeId("b")]
+
+
+@pytest.mark.parametrize("options", [{}, {"authenticate": BearerAuthentication(verify)}], ids=["no rule", "tokens"])
+async def test_local_client_is_no_operator_of_a_node_that_has_only_tls(plain, tmp_path, options):
+    peers, files = peers_named("a"), NodeFiles(tmp_path, "tls", Authority()).config()
+    security = ClusterSecurity(tls=TlsConfig(certificate=files.certificate, private_key=files.private_key))
+    plain.options = [f"--cacert={files.ca}", "-H", "authorization: Bearer token-of-ann"]
+    async with running([member("a", peers, tmp_path, security=security, **options)]):
+        for command, *words in [("kv get", "pin"), ("members list",), ("backup", str(tmp_path / "saved"))]:
+            assert (await plain.attempt(command, peers["a"], *words))[0] == ANONYMOUS
 
 
 async def test_trust_loopback_admits_a_local_operator_without_credentials(plain, tmp_path):

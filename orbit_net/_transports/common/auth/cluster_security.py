@@ -98,7 +98,7 @@ class ClusterSecurity:
         trusted: Networks, such as ``"10.1.0.0/16"``, whose hosts need no authentication. Orbit-RS nodes need this.
         trust_loopback: Whether a caller on loopback or a Unix socket is an operator, also one behind a local proxy.
             If not, operators must authenticate as a member. By default it is one only if there is no ``secret`` and
-            ``tls`` verifies no client.
+            ``tls`` verifies no client, and never on an ``EmbeddedNode``.
     """
 
     _holds_secrets: ClassVar[bool] = True
