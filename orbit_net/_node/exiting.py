@@ -19,7 +19,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.termination import call_later
 from orbit_net._base.validation import invalid_argument
 from orbit_net._node.node import EmbeddedNode
-from orbit_net.errors import OrbitError
+from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -116,6 +116,9 @@ class ExitingNode(Openable, Generic[Node]):
 
     async def _finish(self) -> None:
         if self._serving is not None and self._closed is not None:
+            # A task of the block, such as a watch, may see a failure before the node reports it, and end the block.
+            if (failure := _failure_of(self._node)) is not None:
+                self._exit(failure)
             self._serving.cancel()
             if not self._is_interrupted:
                 await self._closed.wait()
@@ -132,3 +135,18 @@ class ExitingNode(Openable, Generic[Node]):
 
     def __repr__(self) -> str:
         return f"exit_on_failure({self._node!r})"
+
+
+def _failure_of(node: EmbeddedNode | RaftMember) -> Exception | None:
+    """Return the error that has stopped a node's Raft member or its coordinator, which it need not have."""
+    with suppress(ConfigurationError):
+        raft = node.raft
+        from orbit_net._transports.raft.consensus import node_of  # noqa: PLC0415 - only if used
+
+        driver = node_of(raft).driver
+        if driver is not None and driver.failure is not None:
+            return driver.failure
+    if isinstance(node, EmbeddedNode):
+        with suppress(ConfigurationError):
+            return node.transactions.coordinator.failure
+    return None
