@@ -1,4 +1,4 @@
-"""Counts the calls and transactions of the process, but only while an operator polls the node.
+"""Counts the calls, invocations and transactions of the process, but only while an operator polls the node.
 
 Metrics observe every call of the process, also the program's own, so they must cost nothing by default. Rates come
 from the difference between two reports, which needs no earlier counts.
@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._operations.traffic import method_reports, transaction_report
+from orbit_net._operations.traffic import invocation_outcomes, method_reports, transaction_report
+from orbit_net.proto.orbit.node import ActorReport
 from orbit_net.telemetry.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ class TrafficMeter:
         self._counting.deadline = anyio.current_time() + _LINGER
         counted = {instrument.name: readings for instrument, readings in self._metrics.families()}
         report.methods = method_reports(counted["grpc.server.call.duration"])
+        outcomes = invocation_outcomes(counted["orbit.invocation.duration"])
+        report.actors = [ActorReport(type=kind, invocations=dict(outcomes[kind])) for kind in sorted(outcomes)]
         if report.transactions is not None:
             report.transactions = transaction_report(counted["orbit.transaction.phase"])
 

@@ -103,6 +103,15 @@ def method_reports(calls: Readings) -> list[MethodReport]:
     ]
 
 
+def invocation_outcomes(invocations: Readings) -> defaultdict[str, Counter[str]]:
+    """Return the number of served invocations for each actor type and outcome."""
+    outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for (side, kind, _, outcome), histogram in invocations:
+        if side == "server":
+            outcomes[kind][outcome] += sum(histogram_of(histogram).counts)
+    return outcomes
+
+
 def transaction_report(phases: Readings) -> TransactionReport:
     """Return the numbers of ended transactions, from the readings of ``orbit.transaction.phase``."""
     ended: Counter[str] = Counter()

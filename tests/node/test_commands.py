@@ -8,6 +8,7 @@ from contextlib import ExitStack, asynccontextmanager
 import anyio
 import pytest
 
+from orbit_net.actors import connect
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.interceptors import BearerAuthentication
@@ -137,6 +138,18 @@ async def test_calls_and_transactions_are_counted_only_after_a_report(tmp_path, 
         assert await committed_after_one_more() == (2, ["/orbit.node.OperatorService/GetReport"])
         await until(lambda: "closed" in repr(node._operator._meter._metrics))
         assert (await committed_after_one_more())[0] == 2
+
+
+async def test_invocations_are_counted_by_actor_type():
+    peers = peers_named("a")
+    node = EmbeddedNode("a", peers, invoke=lambda request: "1")
+    async with node, Channel(peers["a"]) as channel, connect(peers["a"]) as client:
+        operator = OperatorServiceStub(channel)
+        await operator.get_report(GetReportRequest())
+        for key in ("ann", "bob"):
+            await client.ref("Account", key).invoke("balance")
+        [actors] = (await operator.get_report(GetReportRequest())).actors
+    assert (actors.type, actors.invocations) == ("Account", {"value": 2})
 
 
 @pytest.mark.posix("needs a pseudo-terminal")

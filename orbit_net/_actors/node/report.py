@@ -11,7 +11,7 @@ import orbit_net
 from orbit_net._actors.node.directories import PeerDirectory
 from orbit_net._actors.node.readiness import Readiness, Stage
 from orbit_net._actors.node.schemas import schema_warnings, schemas_of
-from orbit_net._operations.traffic import histogram_of, link_reports, method_reports, transaction_report
+from orbit_net._operations.traffic import invocation_outcomes, link_reports, method_reports, transaction_report
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.proto.orbit.node import (
     ActorReport,
@@ -119,10 +119,7 @@ def _members(parts: NodeParts) -> list[MemberReport]:
 def _actors(parts: NodeParts, invocations: Readings) -> list[ActorReport]:
     server = parts.actors.actors
     active = Counter(reference.addressable_type for reference in server.active)
-    outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
-    for (side, kind, _, outcome), histogram in invocations:
-        if side == "server":
-            outcomes[kind][outcome] += sum(histogram_of(histogram).counts)
+    outcomes = invocation_outcomes(invocations)
     slow: defaultdict[str, list[str]] = defaultdict(list)
     for reference, method, seconds in server.slow_turns():
         slow[reference.addressable_type].append(f"{reference}.{method} has been running for {seconds:.0f} s")
