@@ -42,7 +42,7 @@ def imported(code):
     [
         ("tour", "node.py", 10),
         ("README", "transfer.py", 4),
-        ("README", "group.py", 4),
+        ("README", "accounts.py", 3),
         ("own-database", "bank.py", 4),
         ("web-frameworks", "bank.py", 4),
         *((page, "first.py", 4) for page in OPENINGS),
