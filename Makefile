@@ -21,8 +21,8 @@ help-all:
 
 ## Everyday targets:
 
-demo: .venv/installed ## run three nodes under load, kill the leader and restart all nodes; DIRECTORY=etcd uses etcd
-	$(PURE)/python scripts/demo.py $(DIRECTORY)
+demo: .venv/installed ## run three nodes under load, destroy the leader's disk, restart all nodes and audit the payments
+	$(PURE)/python scripts/demo.py
 
 gen: .venv/ready ## regenerate the code from the protos
 	$(PURE)/python scripts/gen.py

@@ -1,4 +1,4 @@
-"""Run three nodes under load, kill the leader, restart all nodes, and verify that no call is lost."""
+"""Run three nodes under load, destroy the leader's disk, restart all nodes, and audit the payments."""
 
 import sys
 

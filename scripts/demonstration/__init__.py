@@ -1,1 +1,1 @@
-"""The demo: ``command`` is the entry point, ``scenario`` has the steps, and ``shop`` is the nodes' application."""
+"""The demo: ``command`` is the entry point, ``scenario`` has the steps, and ``bank`` is the nodes' application."""

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import anyio
 
-_TIMEOUT = 60.0
+TIMEOUT = 60.0
 """Timeout of each wait, in seconds. It allows for a busy machine."""
 
 
@@ -25,7 +25,7 @@ def check(condition: bool, message: str) -> None:
 def waiting_for(what: str) -> Iterator[None]:
     """Raise :class:`DemoError` if the block times out."""
     try:
-        with anyio.fail_after(_TIMEOUT):
+        with anyio.fail_after(TIMEOUT):
             yield
     except TimeoutError:
-        raise DemoError(f"timed out after {_TIMEOUT:.0f} s waiting for {what}") from None
+        raise DemoError(f"timed out after {TIMEOUT:.0f} s waiting for {what}") from None

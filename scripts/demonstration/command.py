@@ -1,4 +1,4 @@
-"""Run the demo: three nodes under load, a leader failure and a rolling restart."""
+"""Run the demo: three nodes under load, a lost disk and a rolling restart."""
 
 from __future__ import annotations
 
@@ -11,28 +11,22 @@ import time
 from pathlib import Path
 
 import anyio
-from clusters.processes import Processes
 
 from orbit_net.actors import connect
 
 from .checks import DemoError
-from .etcd import start_etcd
 from .nodes import LOOPS, Nodes
 from .reporter import Reporter
 from .scenario import Scenario
 from .workload import Workload
 
 _INTRODUCTION = """\
-A three-node cluster runs a small shop. Under load, the leader is killed and then
-every node is restarted. No call may fail or be applied twice. The demo takes
-about a minute, uses only loopback, and removes its files."""
+Three nodes run a small bank. Under load, the leader loses its disk, and then
+every node is restarted. No payment may fail, be lost or be applied twice. The
+demo takes under a minute, uses only loopback, and removes its files."""
 _SUMMARY = """
-Finished in {seconds:.0f} s. To run and monitor a node of your own, in two terminals:
-
-   ORBIT_NET_NODE_NAME=mine {command} serve
-   {command} top --plaintext 127.0.0.1:50051
-
-The tutorial, docs/tutorial/index.md, goes from a first service to a cluster."""
+Finished in {seconds:.0f} s. The nodes' program is scripts/demonstration/bank.py.
+The README has a shorter one, and docs/transports/embedded-node.md a web shop."""
 
 
 def main() -> int:
@@ -42,7 +36,7 @@ def main() -> int:
     folder, started = Path(tempfile.mkdtemp(prefix="orbit-demo-")), time.monotonic()
     print(_INTRODUCTION, flush=True)
     try:
-        anyio.run(_run, folder, options.directory, options.picture)
+        anyio.run(_run, folder, options.picture)
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
         return 130
@@ -50,13 +44,12 @@ def main() -> int:
         print(f"\nThe demo failed: {_describe(error)}\nNode logs: {folder}/*.log")
         return 1
     shutil.rmtree(folder, ignore_errors=True)
-    print(_SUMMARY.format(seconds=time.monotonic() - started, command=_command()))
+    print(_SUMMARY.format(seconds=time.monotonic() - started))
     return 0
 
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", nargs="?", choices=["raft", "etcd"], default="raft", help="the actor directory")
     parser.add_argument("--picture", type=Path, metavar="FILE", help="write an SVG of orbit-net top during failover")
     return parser.parse_args()
 
@@ -74,27 +67,24 @@ def _command() -> str:
     return str(found.relative_to(Path.cwd()) if found.is_relative_to(Path.cwd()) else found)
 
 
-async def _run(folder: Path, directory: str, picture: Path | None) -> None:
-    with Processes() as processes:
-        endpoint = await start_etcd(processes, folder) if directory == "etcd" else None
-        async with Nodes(folder, endpoint) as nodes, anyio.create_task_group() as tasks:
-            target = nodes.targets["a"]
-            reporter = Reporter(list(nodes.targets.values()), f"{_command()} top --plaintext {target}")
-            tasks.start_soon(reporter.run)
-            await _start(nodes, reporter, folder)
-            async with connect(list(nodes.targets.values())) as shop:
-                await Scenario(nodes, Workload(shop), reporter, picture).run()
-            tasks.cancel_scope.cancel()
+async def _run(folder: Path, picture: Path | None) -> None:
+    async with Nodes(folder) as nodes, anyio.create_task_group() as tasks:
+        targets = list(nodes.targets.values())
+        reporter = Reporter(targets, f"{_command()} top --plaintext {targets[0]}")
+        tasks.start_soon(reporter.run)
+        await _start(nodes, reporter, folder)
+        async with connect(targets) as bank:
+            await Scenario(nodes, Workload(bank), reporter, picture).run()
+        tasks.cancel_scope.cancel()
 
 
 async def _start(nodes: Nodes, reporter: Reporter, folder: Path) -> None:
     """Start all nodes, and wait for a leader."""
-    etcd = "etcd stores the actors' state and placement. " if nodes.has_etcd else ""
     await reporter.start_step(
         "Start three nodes",
-        f"Each node is a process: a and c run on asyncio, b on trio. {etcd}Their files and logs are in "
-        f"{folder}. The command for node a:",
-        "orbit-net serve shop:application --config a.toml --loop asyncio",
+        "Each is a process with an EmbeddedNode: a and c run on asyncio, b on trio. Raft replicates their accounts. "
+        f"Their files and logs are in {folder}. The command for node a:",
+        "python bank.py a asyncio",
     )
     started = anyio.current_time()
     for name in LOOPS:

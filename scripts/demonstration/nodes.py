@@ -1,7 +1,8 @@
-"""The demo's ``orbit-net serve`` processes, with their configuration and status."""
+"""The demo's node processes, with their folders and status."""
 
 from __future__ import annotations
 
+import json
 import random
 import shutil
 import signal
@@ -26,23 +27,6 @@ from .checks import DemoError, waiting_for
 LOOPS: Final = {"a": "asyncio", "b": "trio", "c": "asyncio"}
 """The nodes, and the event loop of each."""
 
-_CONFIG: Final = """\
-[node]
-name = "{name}"
-data = "{name}"                     # data folder, relative to this file
-raft = true                    # replicate writes with Raft
-
-[peers]
-{peers}
-
-[directory]                    # stores the actors' placement and state
-{directory}
-lease = 5                      # seconds until an unresponsive node is considered dead
-
-[raft]                         # long timeouts, for a busy machine
-election_timeout = [0.5, 1.0]
-heartbeat_interval = "100ms"
-"""
 _PAUSE: Final = 0.05
 """Seconds between polls of a node."""
 
@@ -55,21 +39,16 @@ def new_channel(target: str) -> Channel:
 
 
 class Nodes:
-    """The node processes and a channel to each. ``endpoint`` is etcd's address, if etcd is the directory."""
+    """The node processes and a channel to each."""
 
-    def __init__(self, folder: Path, endpoint: str | None = None) -> None:
+    def __init__(self, folder: Path) -> None:
         self._stack = AsyncExitStack()
         self.targets = dict(zip(LOOPS, _free_addresses(len(LOOPS), self._stack), strict=True))
-        self.has_etcd = endpoint is not None
         self._folder = folder
         self._processes = Processes()
         self._channels = {name: new_channel(target) for name, target in self.targets.items()}
-        shutil.copy(Path(__file__).with_name("shop.py"), folder)
-        peers = "\n".join(f'{name} = "{target}"' for name, target in self.targets.items())
-        directory = 'kind = "raft"' if endpoint is None else f'kind = "etcd"\nendpoints = ["{endpoint}"]'
-        for name in LOOPS:
-            text = _CONFIG.format(name=name, peers=peers, directory=directory)
-            (folder / f"{name}.toml").write_text(text, "utf-8")
+        shutil.copy(Path(__file__).with_name("bank.py"), folder)
+        (folder / "peers.json").write_text(json.dumps(self.targets), "utf-8")
 
     async def __aenter__(self) -> Self:
         self._stack.enter_context(self._processes)
@@ -83,11 +62,9 @@ class Nodes:
 
     def start(self, name: str) -> None:
         """Start a node, which recovers any state from its data folder."""
-        command = ["serve", "shop:application", "--config", f"{name}.toml", "--loop", LOOPS[name]]
+        command = [sys.executable, "bank.py", name, LOOPS[name]]
         with (self._folder / f"{name}.log").open("a", encoding="utf-8") as log:
-            self._processes.start(
-                name, [sys.executable, "-m", "orbit_net.cli", *command], output=log, folder=self._folder
-            )
+            self._processes.start(name, command, output=log, folder=self._folder)
 
     async def wait_ready(self, name: str) -> None:
         """Wait until a node passes its readiness check."""
@@ -111,12 +88,12 @@ class Nodes:
         with waiting_for("a leader"):
             while True:
                 for name in list(self._processes):
-                    found = await self.report(name)
+                    found = await self._report(name)
                     if found is not None and found.leader not in ("", other_than):
                         return found.leader
                 await anyio.sleep(_PAUSE)
 
-    async def report(self, name: str) -> RaftReport | None:
+    async def _report(self, name: str) -> RaftReport | None:
         """Return a node's Raft status, or None if it does not respond."""
         try:
             return (await OperatorServiceStub(self._channels[name]).get_report(GetReportRequest(), timeout=1.0)).raft
@@ -126,6 +103,10 @@ class Nodes:
     def kill(self, name: str) -> None:
         """Kill a node with SIGKILL."""
         self._processes.kill(name)
+
+    def destroy_disk(self, name: str) -> None:
+        """Delete the data folder of a node that does not run."""
+        shutil.rmtree(self._folder / name)
 
     async def drain(self, name: str) -> None:
         """Shut a node down gracefully with SIGTERM, and wait until it exits."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -59,12 +58,11 @@ class Reporter:
                 await anyio.sleep(0.1)  # redraw once for all three responses
 
     def _screen(self) -> Screen:
-        """Return the screen of ``top`` without the links table and the nodes that have not started."""
+        """Return the screen of ``top`` without the nodes that have not started."""
         known = [node for node in self._nodes if node.report is not None]
         if not known:
             return Screen([Cell("no node is running yet")], [])
-        screen = cluster_screen(overview(known, anyio.current_time()))
-        return replace(screen, tables=[table for table in screen.tables if table.title != "LINKS"])
+        return cluster_screen(overview(known, anyio.current_time()))
 
     async def start_step(self, title: str, text: str, command: str = "") -> None:
         """Print the title, description and command of a step. On a terminal, pause for reading."""
@@ -85,8 +83,8 @@ class Reporter:
         lines = textwrap.wrap(text, width, initial_indent=first, subsequent_indent=further, break_on_hyphens=False)
         self._console.print(Text("\n".join(lines), style), soft_wrap=True)
 
-    async def show_nodes(self, *, mid_step: bool = False) -> None:
-        """Print the cluster's status unless there is a live view. ``mid_step`` adds a blank line after it."""
+    async def show_nodes(self) -> None:
+        """Print the cluster's status unless there is a live view."""
         if self._console.is_terminal:
             return
         before = {node.target: node.asked for node in self._nodes}
@@ -98,8 +96,6 @@ class Reporter:
         self._console.print()
         for line in lines:
             self._console.print(Text(_MARGIN).append_text(line), soft_wrap=True)
-        if mid_step:
-            self._console.print()
 
     def save_screenshot(self, path: Path) -> None:
         """Write the current screen of ``orbit-net top`` to an SVG file."""

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection
 from pathlib import Path
+from typing import Final
 
 import anyio
 
-from .checks import DemoError, check, waiting_for
+from orbit_net.actors import connect
+
+from .bank import INITIAL
+from .checks import check
 from .nodes import LOOPS, Nodes
 from .reporter import Reporter
-from .shop import INITIAL
-from .workload import CARTS, Workload
+from .workload import ACCOUNTS, CLIENTS, Payment, Workload, read, send
+
+_PROGRESS: Final = 300
+"""Payments that must be acknowledged in each state of the group."""
 
 
 class Scenario:
-    """Failover and a rolling restart under load. ``picture`` is the path for a screenshot of the failover."""
+    """A lost disk and a rolling restart under load. ``picture`` is the path for a screenshot of the failover."""
 
     def __init__(self, nodes: Nodes, workload: Workload, reporter: Reporter, picture: Path | None = None) -> None:
         self._nodes = nodes
@@ -26,103 +30,88 @@ class Scenario:
 
     async def run(self) -> None:
         """Run all steps. Raises :class:`DemoError` if one fails."""
+        await self._pay_once()
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._workload.fill_carts)
+            tasks.start_soon(self._workload.run)
             await self._start_load()
-            await self._run_transaction()
-            for _ in range(2):
-                tasks.start_soon(self._workload.pay)
-            killed = await self._kill_leader()
-            await self._restart_node(killed)
+            killed = await self._destroy_leader()
+            await self._restart_empty(killed)
             await self._rolling_restart()
             self._workload.stop()
-        await self._verify_state()
+        await self._audit()
+
+    async def _pay_once(self) -> None:
+        await self._reporter.start_step(
+            "Send one payment three times",
+            f"Ann and Ben have {INITIAL:,} each. She pays him 30, and sends that request to each node with the same "
+            "idempotency key. Then she tries to pay more than she has. A transaction changes both accounts or neither.",
+        )
+        payment = Payment("first", "ann", "ben", 30)
+        for target in self._nodes.targets.values():
+            async with connect(target) as bank:
+                rejection = await send(bank, payment)
+            check(rejection is None, f"the payment was rejected: {rejection}")
+        self._workload.acknowledged.append(payment)
+        async with connect(self._nodes.targets["a"]) as bank:
+            rejection = await send(bank, Payment("overdraft", "ann", "ben", INITIAL))
+            found = await read(bank, "Account", ["ann", "ben"])
+        check(rejection == "insufficient funds", f"expected insufficient funds, got {rejection or 'success'}")
+        expected = {"ann": INITIAL - 30, "ben": INITIAL + 30}
+        check(found == expected, f"expected the balances {expected}, got {found}")
+        self._reporter.result(f"Ann has {found['ann']:,} and Ben {found['ben']:,}; the second payment was rejected")
 
     async def _start_load(self) -> None:
-        workload = self._workload
         await self._reporter.start_step(
             "Start the load",
-            f"{CARTS} clients add items to {CARTS} shopping carts until the demo ends. Each cart is a durable actor: "
-            "it is hosted on one node, can be called through any node, and saves its state before it responds.",
+            f"{CLIENTS} clients send payments between {len(ACCOUNTS)} accounts until the demo ends. Each payment has "
+            "an idempotency key, so a client resends it if the connection breaks. It also sends one in ten twice.",
         )
-        with waiting_for("a response from each cart"):
-            while len(workload.hosts) < CARTS:
-                await anyio.sleep(0.05)
-        self._reporter.result(f"cart placement: {_format_placement(workload.hosts.values())}")
+        await self._workload.wait_for_progress(_PROGRESS)
+        self._reporter.result(f"acknowledged payments: {len(self._workload.acknowledged):,}")
         await self._reporter.show_nodes()
 
-    async def _run_transaction(self) -> None:
-        workload = self._workload
-        hosts = {name: host for name, (_, host) in (await workload.accounts()).items()}
-        payer = "ann"
-        payee = next((name for name, host in hosts.items() if host != hosts[payer]), "ben")
-        await self._reporter.start_step(
-            "Run a transaction",
-            f"Ann pays {payee.title()} 30. Their accounts are actors too, on nodes {hosts[payer]} and "
-            f"{hosts[payee]}. A transaction changes both or neither. Then she tries to pay 1,000, "
-            "which exceeds her balance.",
-        )
-        rejection = await workload.transfer(payer, payee, 30)
-        check(not rejection, f"the payment was rejected: {rejection}")
-        rejection = await workload.transfer(payer, payee, 1_000)
-        check("insufficient funds" in rejection, f"expected insufficient funds, got {rejection or 'success'}")
-        accounts = await workload.accounts()
-        found = [accounts[name][0] for name in (payer, payee)]
-        check(found == [INITIAL - 30, INITIAL + 30], f"expected balances of 70 and 130, got {found}")
-        self._reporter.result(
-            f"Ann has 70 and {payee.title()} 130; the second payment was rejected and changed nothing"
-        )
-
-    async def _kill_leader(self) -> str:
-        """Kill the leader, and return its name once its actors have failed over."""
+    async def _destroy_leader(self) -> str:
+        """Kill the leader and delete its folder. Return its name once the payments continue without it."""
         workload, nodes, reporter = self._workload, self._nodes, self._reporter
         leader = await nodes.leader()
         await reporter.start_step(
-            "Kill the leader",
-            f"Node {leader} gets SIGKILL, and the other two elect a new leader. When its 5-second lease expires, "
-            "its actors fail over to them. Calls to those actors are retried until then.",
+            "Kill the leader, and destroy its disk",
+            f"Node {leader} gets SIGKILL, and its data folder is deleted. The other two elect a new leader. "
+            "The payments wait until then.",
         )
-        orphans = {cart for cart, host in workload.hosts.items() if host == leader}
+        workload.max_latency = 0.0
         nodes.kill(leader)
         started = anyio.current_time()
+        nodes.destroy_disk(leader)
         successor = await nodes.leader(other_than=leader)
         reporter.result(f"{successor} is the leader after {anyio.current_time() - started:.1f} s")
-        await reporter.show_nodes(mid_step=True)
-        with waiting_for(f"the carts of {leader} to fail over"):
-            while any(workload.hosts[cart] == leader for cart in orphans):
-                if self._picture is not None and anyio.current_time() > started + 2.5:
-                    reporter.save_screenshot(self._picture)
-                    self._picture = None
-                await anyio.sleep(0.05)
-        seconds = anyio.current_time() - started
-        self._check_no_errors()
-        reporter.result(f"{len(orphans)} carts failed over with their state after {seconds:.1f} s; failed calls: 0")
+        await workload.wait_for_progress(_PROGRESS)
+        reporter.result(f"the payments continue on two nodes; failed: 0, maximum latency: {workload.max_latency:.1f} s")
+        await reporter.show_nodes()
+        if self._picture is not None:
+            reporter.save_screenshot(self._picture)
         return leader
 
-    async def _restart_node(self, name: str) -> None:
-        nodes = self._nodes
+    async def _restart_empty(self, name: str) -> None:
         await self._reporter.start_step(
-            "Restart the killed node",
-            f"Node {name} starts with the same command, recovers its Raft log from disk, and catches up.",
+            "Restart that node with an empty disk",
+            f"Node {name} starts with the same command. It copies the state from the leader, and votes only once it "
+            "has that. No operator has to step in.",
         )
         started = anyio.current_time()
-        nodes.start(name)
-        await nodes.wait_ready(name)
-        with waiting_for(f"node {name} to catch up"):
-            while (leading := await nodes.report(await nodes.leader())) is None:
-                await anyio.sleep(0.05)
-            while (own := await nodes.report(name)) is None or own.applied_index < leading.commit_index:
-                await anyio.sleep(0.05)
-        self._reporter.result(f"{name} is ready and has caught up after {anyio.current_time() - started:.1f} s")
+        self._nodes.start(name)
+        await self._nodes.wait_ready(name)
+        self._reporter.result(f"{name} has caught up and is ready after {anyio.current_time() - started:.1f} s")
+        await self._workload.wait_for_progress(_PROGRESS)
 
     async def _rolling_restart(self) -> None:
         workload, nodes = self._workload, self._nodes
         await self._reporter.start_step(
             "Rolling restart",
-            "As in an upgrade, one node at a time gets SIGTERM, moves its actors to the others, "
-            "finishes its open calls and restarts.",
+            "As in an upgrade, one node at a time gets SIGTERM, hands over if it is the leader, "
+            "finishes its open calls and restarts from its disk.",
         )
-        before, workload.max_latency = workload.acknowledged, 0.0
+        before, workload.max_latency = len(workload.acknowledged), 0.0
         for name in LOOPS:
             started = anyio.current_time()
             await nodes.drain(name)
@@ -132,34 +121,20 @@ class Scenario:
             self._reporter.result(
                 f"{name} drained in {drain_time:.1f} s, and is ready again after {anyio.current_time() - started:.1f} s"
             )
-        self._check_no_errors()
+        await workload.wait_for_progress(_PROGRESS)
         self._reporter.result(
-            f"calls during the restart: {workload.acknowledged - before:,}, failed: 0, "
+            f"payments in this step: {len(workload.acknowledged) - before:,}, failed: 0, "
             f"maximum latency: {workload.max_latency:.1f} s"
         )
 
-    async def _verify_state(self) -> None:
+    async def _audit(self) -> None:
         workload = self._workload
         await self._reporter.start_step(
-            "Verify the state",
-            "The stored state must match the acknowledged calls: no lost and no duplicate writes.",
+            "Audit",
+            f"The clients have {len(workload.acknowledged):,} acknowledged payments, and have sent "
+            f"{workload.repeated:,} of them twice on purpose. Each node's own replica must match that record.",
         )
-        items = await workload.items()
-        self._check_no_errors()
-        check(items == workload.acknowledged, f"expected {workload.acknowledged:,} items in the carts, got {items:,}")
-        self._reporter.result(f"acknowledged additions: {workload.acknowledged:,}, items in the carts: {items:,}")
-        balances = {name: money for name, (money, _) in (await workload.accounts()).items()}
-        check(balances == workload.balances, f"expected the balances {workload.balances}, got {balances}")
-        self._reporter.result(
-            f"total balance: {sum(balances.values()):,}, unchanged after {workload.paid:,} "
-            f"committed payments and {workload.rejected:,} rejected; every balance is correct"
-        )
-
-    def _check_no_errors(self) -> None:
-        if errors := self._workload.errors:
-            raise DemoError(f"{len(errors)} calls failed, the first with: {errors[0]}")
-
-
-def _format_placement(hosts: Collection[str]) -> str:
-    """Format the number of actors on each node."""
-    return ", ".join(f"{count} on {name}" for name, count in sorted(Counter(hosts).items()))
+        for name, target in self._nodes.targets.items():
+            async with connect(target) as bank:
+                await workload.audit(name, bank)
+            self._reporter.result(f"{name} has each payment exactly once, and every balance is correct")

@@ -1,96 +1,113 @@
-"""The demo's client load, and the results of its calls."""
+"""The demo's clients, and their record of the acknowledged payments."""
 
 from __future__ import annotations
 
 import random
-from typing import Final
+from typing import Final, NamedTuple
+from uuid import uuid4
 
 import anyio
 
 from orbit_net.actors import ClusterClient
-from orbit_net.errors import InvocationFailed, OrbitError
+from orbit_net.errors import OrbitError
 
-from .shop import INITIAL, Account, Cart
+from .bank import INITIAL
+from .checks import TIMEOUT, DemoError, check, waiting_for
 
-CARTS: Final = 30
+CLIENTS: Final = 30
 ACCOUNTS: Final = ("ann", "ben", "cat", "dan", "eve", "fay")
-_PAUSE: Final = 0.4
-"""Mean seconds between a response and the client's next call."""
-_TIMEOUT: Final = 60.0
-"""Timeout of a call, in seconds."""
+_PAUSE: Final = 0.2
+"""Mean seconds between a response and the client's next payment."""
+_REPEATED: Final = 0.1
+"""The share of payments that are sent again after their response."""
+_BATCH: Final = 500
+"""Actors in one read, below a transaction's limit."""
+
+
+class Payment(NamedTuple):
+    """A request. Its ``id`` is the idempotency key."""
+
+    id: str
+    payer: str
+    payee: str
+    amount: int
+
+
+async def send(bank: ClusterClient, payment: Payment) -> str | None:
+    """Send a payment, and again if its connection breaks. Return the reason if it is rejected."""
+    teller = bank.ref("Teller", payment.id, timeout=TIMEOUT, idempotent=["pay"])
+    rejection: str | None = await teller.invoke("pay", *payment)
+    return rejection
+
+
+async def read(bank: ClusterClient, actor_type: str, keys: list[str]) -> dict[str, int]:
+    """Return the states of actors by their keys."""
+    auditor = bank.ref("Auditor", "1", timeout=TIMEOUT)
+    states: dict[str, int] = {}
+    for first in range(0, len(keys), _BATCH):
+        states |= await auditor.invoke("read", actor_type, keys[first : first + _BATCH])
+    return states
 
 
 class Workload:
-    """Clients that add items to carts (:meth:`fill_carts`) and transfer money (:meth:`pay`)."""
+    """Clients that send payments between random accounts."""
 
-    def __init__(self, shop: ClusterClient) -> None:
-        self.acknowledged = 0
-        """The number of acknowledged additions to carts."""
-        self.errors: list[str] = []
-        """The error of each failed call."""
+    def __init__(self, bank: ClusterClient) -> None:
+        self.acknowledged: list[Payment] = []
+        self.repeated = 0
+        """The number of payments that were sent twice on purpose."""
         self.max_latency = 0.0
-        """The latency of the slowest call, in seconds. Callers may reset it."""
-        self.hosts: dict[int, str] = {}
-        """The node that last responded for each cart."""
-        self.paid = self.rejected = 0
-        """The numbers of committed and rejected payments."""
-        self.balances = dict.fromkeys(ACCOUNTS, INITIAL)
-        """The balance of each account according to the acknowledged payments."""
-        self._shop = shop
+        """The latency of the slowest payment, in seconds. Callers may reset it."""
+        self._bank = bank
         self._stopped = anyio.Event()
 
-    async def fill_carts(self) -> None:
-        """Run one client for each cart, until :meth:`stop`."""
+    async def run(self) -> None:
+        """Run the clients until :meth:`stop`. Raises :class:`DemoError` if a payment fails."""
         async with anyio.create_task_group() as tasks:
-            for cart in range(CARTS):
-                tasks.start_soon(self._fill, cart)
-
-    async def _fill(self, cart: int) -> None:
-        proxy = self._shop.actor(Cart, cart, timeout=_TIMEOUT)
-        while not self._stopped.is_set():
-            started = anyio.current_time()
-            try:
-                self.hosts[cart] = await proxy.add()
-                self.acknowledged += 1
-            except OrbitError as error:
-                self.errors.append(str(error))
-            self.max_latency = max(self.max_latency, anyio.current_time() - started)
-            await self._pause()
-
-    async def pay(self) -> None:
-        """Transfer money between random accounts, until :meth:`stop`."""
-        while not self._stopped.is_set():
-            payer, payee = random.sample(ACCOUNTS, 2)
-            try:
-                await self.transfer(payer, payee, random.randrange(1, 40))
-            except OrbitError as error:
-                self.errors.append(str(error))
-            await self._pause()
-
-    async def transfer(self, payer: str, payee: str, amount: int) -> str:
-        """Transfer an amount. Return the reason if it is rejected, and otherwise an empty string."""
-        try:
-            await self._shop.actor(Account, payer, timeout=_TIMEOUT).pay(payee, amount)
-        except InvocationFailed as error:
-            self.rejected += 1
-            return str(error)
-        self.paid += 1
-        self.balances[payer] -= amount
-        self.balances[payee] += amount
-        return ""
-
-    async def accounts(self) -> dict[str, tuple[int, str]]:
-        """Return the balance and the node of each account."""
-        return {name: await self._shop.actor(Account, name, timeout=_TIMEOUT).statement() for name in ACCOUNTS}
-
-    async def items(self) -> int:
-        """Return the number of items in all carts."""
-        return sum([await self._shop.actor(Cart, cart, timeout=_TIMEOUT).count() for cart in range(CARTS)])
-
-    async def _pause(self) -> None:
-        with anyio.move_on_after(random.uniform(0.5, 1.5) * _PAUSE):
-            await self._stopped.wait()
+            for _ in range(CLIENTS):
+                tasks.start_soon(self._run_client)
 
     def stop(self) -> None:
-        """Stop each client after its current call."""
+        """Stop each client after its current payment."""
         self._stopped.set()
+
+    async def wait_for_progress(self, payments: int) -> None:
+        """Wait until a number of further payments are acknowledged."""
+        goal = len(self.acknowledged) + payments
+        with waiting_for(f"{payments} more payments"):
+            while len(self.acknowledged) < goal:
+                await anyio.sleep(0.05)
+
+    async def audit(self, name: str, bank: ClusterClient) -> None:
+        """Raise :class:`DemoError` unless the node ``name`` has each acknowledged payment once, and no other."""
+        counts = await read(bank, "Payment", [payment.id for payment in self.acknowledged])
+        lost = sum(count == 0 for count in counts.values())
+        doubled = sum(count > 1 for count in counts.values())
+        check(lost == doubled == 0, f"node {name} has lost {lost} payments, and applied {doubled} more than once")
+        expected = dict.fromkeys(ACCOUNTS, INITIAL)
+        for payment in self.acknowledged:
+            expected[payment.payer] -= payment.amount
+            expected[payment.payee] += payment.amount
+        balances = await read(bank, "Account", list(ACCOUNTS))
+        check(balances == expected, f"expected the balances {expected} on node {name}, got {balances}")
+
+    async def _run_client(self) -> None:
+        while not self._stopped.is_set():
+            payer, payee = random.sample(ACCOUNTS, 2)
+            payment = Payment(str(uuid4()), payer, payee, random.randrange(1, 10))
+            await self._pay(payment)
+            self.acknowledged.append(payment)
+            with anyio.move_on_after(random.uniform(0.5, 1.5) * _PAUSE):
+                await self._stopped.wait()
+            if random.random() < _REPEATED:
+                await self._pay(payment)
+                self.repeated += 1
+
+    async def _pay(self, payment: Payment) -> None:
+        started = anyio.current_time()
+        try:
+            rejection = await send(self._bank, payment)
+        except OrbitError as error:
+            raise DemoError(f"a payment failed: {error}") from error
+        check(rejection is None, f"a payment was rejected: {rejection}")
+        self.max_latency = max(self.max_latency, anyio.current_time() - started)

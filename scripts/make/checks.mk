@@ -47,7 +47,7 @@ WINDOWS_SHORT := tests/system/test_windows.py tests/docs/test_readme.py tests/rp
 	-k 'not (600 and trio or every_module)'
 
 .PHONY: release-check generated portable readme-newest slow release-tier kills postgres floods costs timed mutants wallets \
-	silence demo-etcd threads eager uvloop pure interop proxies grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
+	silence threads eager uvloop pure interop proxies grpcio-pure grpcio grpclib grpcio-suite conformance connect-conformance \
 	web-clients manual-layout web-channel windows hosts oldest
 
 ## Longer checks (SHORT=1 shortens them, as the gate and the release check do):
@@ -127,15 +127,13 @@ silence: .venv-full/installed ## check the recovery from faults that close no co
 	$(BIN)/python scripts/chaos --seed $(SEED) --jobs 2 $(addprefix --fault ,$(FAULTS)) \
 		$(call pick,--loop asyncio silence-keyspace-short silence-etcd-short,silence-keyspace silence-etcd)
 
-demo-etcd: .venv/installed ## run make demo with etcd as the directory
-	@if command -v "$${ETCD:-etcd}" > /dev/null; then $(MAKE) demo DIRECTORY=etcd; else $(call without,etcd); fi
-
 # Plain assertions save a tenth of the time; the main interpreter explains a failure better.
 python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path
 	@python=$$(sh scripts/find_python.sh $*) || { $(call without,Python $*); exit; }; set -ex; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
 	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick --any-cost $(SAMPLE_$*)); \
-	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py)
+	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py; \
+		.venv-$*/bin/pytest -q tests/actors/node/test_failover.py -k raft)
 SAMPLE_3.12 := --sample=4
 SAMPLE_3.13 := --sample=4
 SAMPLE_3.14 := --sample=4
