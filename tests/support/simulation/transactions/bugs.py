@@ -8,7 +8,7 @@ from orbit_net._transports.transactions.convert import TransactionIdConverter, T
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
-from orbit_net._transports.transactions.core import participant
+from orbit_net._transports.transactions.core.behaviours import Behaviours
 from orbit_net._transports.transactions.core.coordinator import CoordinatorCore
 from orbit_net._transports.transactions.core.history import History
 from orbit_net._transports.transactions.core.lock_table import LockTable
@@ -70,7 +70,7 @@ BUGS = {
         CoordinatorCore, "recover", "count(first_number(stored.opened))", "count(1)", seed=11
     ),
     "room is made by forgetting what is decided": Bug(
-        CoordinatorCore, "_make_room", "if transaction.phase is Phase.ABORTING:", "if True:"
+        CoordinatorCore, "make_room", "if transaction.phase is Phase.ABORTING:", "if True:"
     ),
     "a decided transaction is said to be over before it is": Bug(
         Transaction,
@@ -108,7 +108,7 @@ BUGS = {
     ),
     "a restarted participant forgets its states": Bug(ParticipantCore, "recover", "dict(stored.states)", "{}"),
     "a state that has changed since it was read is taken": Bug(
-        participant, "check_unchanged", "if is_read(operation)", "if False", seed=3
+        Behaviours, "attempt", "if len(changes) < len(operations):", "if False:", seed=3
     ),
     "what was applied is forgotten": Bug(History, "apply", "applied[name] = next(self._order)", "pass"),
     "what is older than what is remembered is taken for new": Bug(
@@ -174,7 +174,7 @@ BUGS = {
     "what was read is not compared": Bug(
         CoordinatorEngine,
         "read",
-        "reading(str(uuid4()), actor, answer.state)",
+        "reading(str(uuid4()), actor, text)",
         "reading(str(uuid4()), actor)",
         seed=3,
     ),
