@@ -60,15 +60,19 @@ class SystemClient:
         node, config = self._node, self._node.config
         # A new leader has the reports of all running members within an election timeout.
         refused_until = anyio.current_time() + config.election_timeout[1]
+        refusal: ProposalDropped | None = None
         while not node.system.is_enabled:
             try:
                 await node.read_index(timeout=_left(deadline), forward=self._forward)
                 if not node.system.is_enabled:
                     await self._propose_enabling(_left(deadline))
             except (OutcomeUnknown, ProposalDropped) as error:
-                limit = min(deadline, refused_until) if isinstance(error, ProposalDropped) else deadline
+                limit = deadline
+                if isinstance(error, ProposalDropped):
+                    refusal, limit = error, min(deadline, refused_until)
                 if anyio.current_time() + config.heartbeat_interval >= limit or node.started().stopped:
-                    raise ProposalDropped(str(error)) from error
+                    # The last try may have had too little time, which must not hide the cause.
+                    raise ProposalDropped(str(refusal or error)) from error
                 await anyio.sleep(config.heartbeat_interval)
 
     async def _propose_enabling(self, timeout: float) -> None:

@@ -171,6 +171,20 @@ async def test_increment_counts_each_call_once_and_refuses_other_values():
         assert await b.get("sold") == 7
 
 
+async def test_refusal_names_the_older_member_although_the_timeout_ends_a_later_try():
+    async with forwarding() as cluster:
+        await start(cluster)
+        leader = await cluster.leader()
+
+        def object_and_fall_silent():
+            cluster.drops = lambda message: True
+            return "c runs an older release"
+
+        node_of(leader).evaluator.objection = object_and_fall_silent
+        with pytest.raises(ProposalDropped, match="c runs an older release"):
+            await leader.propose(UserCommand("x"), idempotency_key="one", timeout=2.5 * CONFIG.heartbeat_interval)
+
+
 async def test_expired_receipts_are_evicted_in_bounded_steps_and_a_renewed_one_stays():
     receipts = Receipts()
     for number in range(250):
