@@ -89,6 +89,33 @@ async def test_function_that_fails_because_the_first_call_has_committed_returns_
         assert await nodes["a"].transact(second, idempotency_key="order") == "sold"
 
 
+@pytest.mark.parametrize("is_refused", [True, False], ids=["refusal of a host", "exception of the function"])
+async def test_failure_that_the_first_call_may_have_caused_is_not_reported_without_the_group(
+    tmp_path, monkeypatch, is_refused
+):
+    submit, losses = SystemClient.submit, [OutcomeUnknown("lost")]
+
+    async def lossy(client, request, *arguments):
+        if request == ("look up",) and losses:
+            raise losses.pop()
+        return await submit(client, request, *arguments)
+
+    async def first(transaction):
+        await transaction.add_operation(TILL, "change", -60)
+        return "sold"
+
+    async def second(transaction):
+        await nodes["a"].transact(first, idempotency_key="order")
+        if not is_refused:
+            raise LookupError("sold out")
+        return await first(transaction)
+
+    async with bank(tmp_path, "a", hosts={"Till": "a"}) as nodes:
+        monkeypatch.setattr(SystemClient, "submit", lossy)
+        assert await nodes["a"].transact(second, idempotency_key="order") == "sold"
+        assert (losses, await nodes.read("a", TILL)) == ([], [40])
+
+
 async def test_repetition_returns_what_the_actors_have_sent_with_their_votes(tmp_path):
     operations = [(ANN, "orbit.read"), (TILL, "orbit.read"), *transfer(1, ANN, TILL)]
     async with bank(tmp_path, "a", hosts={"Till": "a"}) as nodes:

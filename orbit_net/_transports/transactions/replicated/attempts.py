@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -183,18 +182,19 @@ class GroupAttempts(Attempts):
             raise
         except Exception as error:
             if not getattr(error, "retryable", False):
-                await self._look_up(key)
+                await self._look_up(key, attempt)
             raise
 
-    async def _look_up(self, key: IdempotencyKey) -> None:
+    async def _look_up(self, key: IdempotencyKey, attempt: Attempt) -> None:
         """Raise if a key has got a receipt since the attempt has started, whose commit may have caused its failure."""
-        outcome = None
-        with suppress(OrbitError):
+        try:
             outcome = await self._actors.group.submit(LOOK_UP, key, self._timeout)
-        if outcome is not None:
-            self._doubt = None
-            if outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED):
-                _raise_unless_committed(outcome)
+        except OrbitError as error:
+            attempt.is_committing = True  # so it is repeated, like a commit whose outcome is unknown
+            raise in_doubt(error) from error
+        self._doubt = None
+        if outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED):
+            _raise_unless_committed(outcome)
 
 
 def _raise_unless_committed(outcome: Outcome) -> None:
