@@ -149,6 +149,21 @@ async def test_commit_whose_outcome_is_unknown_takes_effect_once(tmp_path, monke
         assert await nodes.read("b", ANN, TILL) == [70, 130]
 
 
+async def test_commit_whose_response_is_lost_still_returns_the_states_that_it_has_read(tmp_path, monkeypatch):
+    async def lose(submit):
+        await submit()
+        raise OutcomeUnknown("the response was lost")
+
+    async with bank(tmp_path, hosts=HOSTS) as nodes:
+        intercept(monkeypatch, lose)
+        assert await nodes["c"].transact([(ANN, "orbit.read"), *SALE]) == {ANN: "100"}
+        intercept(monkeypatch, lose)
+        assert await nodes.read("c", ANN, TILL) == [70, 130]
+        await nodes.stop("c")  # before it deletes the rows, so that its next run reads them
+        await nodes.start("c")
+        await until(lambda: not commits(nodes, "a"))
+
+
 async def test_hosted_actors_alone_need_no_majority(tmp_path):
     async with bank(tmp_path, hosts=HOSTS) as nodes:
         await nodes["a"].transact([(TILL, "change", 1)])

@@ -25,6 +25,7 @@ from orbit_net._transports.transactions.replicated.requests import (
     Failure,
     commit_request,
     error_of,
+    read_commit_row,
     states_in,
 )
 from orbit_net._transports.transactions.replicated.rows import COMMIT, epoch_row
@@ -164,7 +165,8 @@ class GroupEngine(CoordinatorEngine):
         while True:  # the hosted actors are locked until the outcome is known
             with suppress(OrbitError):
                 if await self._resolve(identity):
-                    return Outcome(Verdict.SUCCEEDED, None, 0)
+                    _, result = read_commit_row(self._group.table[COMMIT + identity.id])
+                    return Outcome(Verdict.SUCCEEDED, result, 0)
                 return TransactionAborted("its commit did not reach the Raft group", retryable=True)
             await anyio.sleep(_PAUSE)
 
@@ -269,7 +271,8 @@ class GroupEngine(CoordinatorEngine):
                 break
             await anyio.sleep(_PAUSE)
         for text in [text for row, text in self._group.table.items() if row.startswith(COMMIT)]:
-            record = decode_record(text.encode())
+            encoded, _ = read_commit_row(text)
+            record = decode_record(encoded)
             assert isinstance(record, Decided)
             identity = record.transaction_id
             if identity.coordinator == self.node_id and self._core.get(identity) is None:

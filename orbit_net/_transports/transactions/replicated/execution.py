@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.strict_json import read_own_json
+from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._transports.common.replication import Evaluation
 from orbit_net._transports.transactions.core.messages import new_operation
 from orbit_net._transports.transactions.core.read import READ, asks_for_state
@@ -58,23 +58,25 @@ class Executor:
         self, read: Read, operations: list[list[Any]], decision: Decision | None, value: Any, states: list[Any]
     ) -> Evaluation:
         writes: dict[str, str | None] = {}
-        if decision is not None:
-            if read(epoch_row(decision.coordinator)) != decision.epoch:
-                return Evaluation(False, _FENCED)
-            writes[COMMIT + decision.uuid] = decision.record
+        if decision is not None and read(epoch_row(decision.coordinator)) != decision.epoch:
+            return Evaluation(False, _FENCED)
+        found: list[Any] = []
         by_actor, has_reads = _by_actor(operations)
         # Stale reads come first: a refusal of operations that rest on one must not be final.
         for is_check in (True, False) if has_reads else (False,):
             for name, own in by_actor.items():
                 try:
                     if is_check:
-                        self._check_reads(read, name, own, states)
+                        self._check_reads(read, name, own, found)
                     else:
                         self._apply(read, name, own, writes)
                 except TransactionRefused as error:
                     refusal = sendable(str(error)) or "refused" if isinstance(error, OwnRefusal) else None
                     reason = sendable(f"{own[0].target_actor} voted NO: {error}")
                     return Evaluation(False, Failure(reason, error.retryable, refusal, name))
+        if decision is not None:
+            writes[COMMIT + decision.uuid] = f"{decision.record}\n{write_json(found)}" if found else decision.record
+        states = states + found
         return Evaluation(True, (value, states) if states or value is not None else None, writes)
 
     def _stored(self, read: Read, name: tuple[str, str]) -> tuple[str, str | None]:

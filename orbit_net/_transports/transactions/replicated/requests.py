@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.transaction_id import name_of
 from orbit_net.errors import OrbitError, TransactionAborted, TransactionRefused
@@ -70,6 +71,12 @@ def states_in(result: Any, actors: Iterable[AddressableReference]) -> dict[Addre
         return {}
     by_name = {name_of(actor): actor for actor in actors}
     return {by_name[actor_type, key]: text for actor_type, key, text in result[1]}
+
+
+def read_commit_row(text: str) -> tuple[bytes, Any]:
+    """Return the record in a commit's row, and a result with the states of its replicated actors."""
+    record, _, states = text.partition("\n")
+    return record.encode(), (None, read_own_json(states)) if states else None
 
 
 def error_of(outcome: Outcome) -> OrbitError | Repeated | None:

@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 COMMIT: Final = "commit/"
-"""With a UUID: the record of a commit that its hosted participants have not all acknowledged."""
+"""With a UUID: the record of a commit that its hosted participants have not all acknowledged.
+
+If it returns states of replicated actors, a second line has them, for a coordinator that has missed the entry.
+"""
 STATE: Final = "state/"
 TYPE: Final = "type/"
 
