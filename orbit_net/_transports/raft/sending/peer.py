@@ -32,7 +32,7 @@ from orbit_net._transports.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._transports.raft.peer_auth import is_from_other_cluster
-from orbit_net._transports.raft.storage.encoding import encode_membership
+from orbit_net._transports.raft.storage.encoding import snapshot_membership_field
 from orbit_net._transports.raft.system.support import FORMAT_METADATA
 from orbit_net.errors import DecodeError, OrbitError, RpcError
 from orbit_net.proto.orbit.consensus import SnapshotChunkProto
@@ -330,19 +330,21 @@ class RaftPeer:
     async def _chunks(self, request: InstallSnapshot) -> AsyncIterator[SnapshotChunkProto]:
         """Yield a header chunk and then the data, which is read from disk as the peer's flow control allows."""
         snapshot = request.snapshot
+        pieces = iter(snapshot.data)
+        data = await run_to_completion(_read, pieces)
         yield SnapshotChunkProto(
             term=request.term,
             leader_id=request.sender,
             context=request.context,
             last_index=snapshot.index,
             last_term=snapshot.term,
-            membership=encode_membership(snapshot.membership),
+            membership=snapshot_membership_field(snapshot.membership, data),
         )
-        pieces = iter(snapshot.data)
-        while data := await run_to_completion(_read, pieces):
+        while data:
             self._largest = max(self._largest, len(data))
             for start in range(0, len(data), _CHUNK):
                 yield SnapshotChunkProto(data=data[start : start + _CHUNK])
+            data = await run_to_completion(_read, pieces)
 
     async def _report_snapshot(self) -> None:
         """Report progress periodically, so that the leader does not time out a large snapshot."""

@@ -7,6 +7,7 @@ import logging
 from collections import deque
 from dataclasses import asdict, replace
 from functools import partial
+from itertools import islice
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +25,7 @@ from orbit_net._transports.raft.storage.encoding import (
     decode_entries,
     decode_membership,
     encode_entries,
-    encode_membership,
+    snapshot_membership_field,
 )
 from orbit_net._transports.raft.storage.format1 import find_originals, is_format1, read_format1
 from orbit_net._transports.raft.storage.gaps import check_no_gap
@@ -243,10 +244,13 @@ class DurableStorage:
 
     def _pieces(self, snapshot: Snapshot) -> Iterator[bytes]:
         """Yield the records of a checkpoint: a JSON header, then the snapshot data."""
-        membership = encode_membership(snapshot.membership).decode()
+        pieces = iter(snapshot.data)
+        first = list(islice(pieces, 1))
+        membership = snapshot_membership_field(snapshot.membership, b"".join(first)).decode()
         head = {"index": snapshot.index, "term": snapshot.term, "membership": membership}
         yield json.dumps({**head, "state": asdict(self._hard_state)}).encode()
-        yield from snapshot.data
+        yield from first
+        yield from pieces
 
     def close(self) -> None:
         """Close the files and release the directory lock."""

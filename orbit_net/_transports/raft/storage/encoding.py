@@ -13,6 +13,7 @@ from orbit_net._transports.common.model.frozen import builder
 from orbit_net._transports.raft.core.membership import Membership, hinted, hints_of
 from orbit_net._transports.raft.core.messages import Entry
 from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
+from orbit_net._transports.raft.system.section import has_section
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeId
 
@@ -53,7 +54,7 @@ def decode_membership(data: bytes) -> Membership | None:
     try:
         if len(data) > _MAX_BYTES:
             raise ValueError(f"the encoded membership has {len(data)} bytes; the limit is {_MAX_BYTES}")
-        return _membership(read_json(data))
+        return _membership(read_json(data.removeprefix(ENABLE_MARK)))
     except (ValueError, TypeError, AttributeError) as error:
         raise DecodeError(f"invalid membership {data[:100]!r}: {str(error)[:200]}") from error
 
@@ -119,6 +120,12 @@ def readable(membership: Membership) -> Membership:
 def membership_field(entry: Entry) -> bytes:
     """Return what an encoded entry has in the place of its membership."""
     return ENABLE_MARK if entry.command == ENABLE else encode_membership(entry.membership)
+
+
+def snapshot_membership_field(membership: Membership, start: bytes) -> bytes:
+    """Return what a snapshot whose data begins with the piece ``start`` has in the place of its membership."""
+    encoded = encode_membership(membership)
+    return ENABLE_MARK + encoded if has_section(start) else encoded
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:

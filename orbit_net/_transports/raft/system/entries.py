@@ -60,4 +60,5 @@ ENABLE: Final = encode("00" * _ID_BYTES, "enable")
 """The first system entry of a log. It shows that every member has reported that it can apply such entries."""
 ENABLE_MARK: Final = b"1"
 """Stands in the place of that entry's membership, on disk and on the wire. 0.12.0 cannot decode it, and so refuses a
-log in which it would take system entries for the program's commands."""
+log in which it would take system entries for the program's commands. It also precedes the membership of a snapshot
+that has a system section, which a state machine of 0.12.0 could take for its own data."""

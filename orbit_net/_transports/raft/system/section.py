@@ -37,6 +37,11 @@ def section_of(state: SystemState, *, has_machine: bool) -> Iterator[bytes]:
     return chain([_MARK], rows, stored, [_frame("end", has_machine)])
 
 
+def has_section(start: bytes) -> bool:
+    """Return whether a snapshot's data has a section, given its first piece."""
+    return start.startswith(_KIND)
+
+
 def _frames(kind: str, items: Iterable[tuple[tuple[Any, ...], int]]) -> Iterator[bytes]:
     """Yield the frames of items, which are given with their approximate sizes."""
     fields: list[Any] = []
