@@ -1,0 +1,236 @@
+"""``EmbeddedNode`` instances as real processes on loopback, which run a test's commands.
+
+This module is also their program, and release 0.12.0 can run it. Commands and responses are lines of JSON.
+"""
+
+import json
+import os
+import shutil
+import signal
+import sys
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+
+import anyio
+from anyio.streams.buffered import BufferedByteReceiveStream
+
+from orbit_net import errors
+from orbit_net.model import AddressableReference, NodeId
+from orbit_net.node import EmbeddedNode
+from orbit_net.raft import KeyValueStore, UserCommand
+from orbit_net.transactions import PostgresParticipant
+from support.timeouts import HANG
+
+INITIAL = 100
+_MAX_LINE = 10_000_000
+
+
+class Ended(Exception):
+    """The process has ended without a response."""
+
+
+class Process:
+    """A running node. ``call`` runs a method of its :class:`Commands`, and raises that method's ``OrbitError``."""
+
+    def __init__(self, process):
+        self.process = process
+        self._numbers = count()
+        self._waiting = {}
+        self._responses = {}
+        self._sending = anyio.Lock()
+        self._has_ended = False
+
+    async def receive(self):
+        lines = BufferedByteReceiveStream(self.process.stdout)
+        with suppress(anyio.IncompleteRead, anyio.ClosedResourceError):
+            while True:
+                number, *response = json.loads(await lines.receive_until(b"\n", _MAX_LINE))
+                self._responses[number] = response
+                self._waiting.pop(number).set()
+        self._has_ended = True
+        for event in self._waiting.values():
+            event.set()
+
+    async def call(self, command, *arguments, **options):
+        number = next(self._numbers)
+        responded = self._waiting[number] = anyio.Event()
+        with anyio.fail_after(HANG), suppress(anyio.BrokenResourceError, anyio.ClosedResourceError, ConnectionError):
+            async with self._sending:
+                await self.process.stdin.send(json.dumps([number, command, arguments, options]).encode() + b"\n")
+            if not self._has_ended:
+                await responded.wait()
+        if number not in self._responses:
+            raise Ended
+        error, result = self._responses.pop(number)
+        if error is not None:
+            raise getattr(errors, error)(result)
+        return result
+
+
+class Group:
+    """The processes by name. Each has its folder and its log in ``root``."""
+
+    def __init__(self, root, peers, tasks):
+        self.root, self.peers, self.running, self._tasks = root, peers, {}, tasks
+
+    def __getitem__(self, name):
+        return self.running[name]
+
+    async def start(self, *names, release=None, wait=True, **options):
+        """Start nodes. ``release`` is the folder of another version, and ``options`` are those of :func:`serve`."""
+        tests = Path(__file__).parents[1]
+        environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, [release or tests.parent, tests]))}
+        for name in names:
+            command = [sys.executable, "-m", __name__, json.dumps({"name": name, "peers": self.peers} | options)]
+            with (self.root / f"{name}.log").open("a") as log:
+                process = await anyio.open_process(command, cwd=self.root, env=environment, stderr=log)
+            self.running[name] = Process(process)
+            self._tasks.start_soon(self.running[name].receive)
+        for name in names if wait else ():
+            await self[name].call("wait_ready")
+
+    async def stop(self, *names, how=signal.SIGTERM):
+        """End the named nodes, or all, and return their exit codes."""
+        processes = [self.running.pop(name).process for name in names or list(self.running)]
+        for process in processes:
+            with suppress(ProcessLookupError):
+                process.send_signal(how)
+        with anyio.fail_after(HANG, shield=True):
+            for process in processes:
+                await process.wait()
+                await process.aclose()
+        return [process.returncode for process in processes]
+
+    async def destroy(self, name):
+        await self.stop(name, how=signal.SIGKILL)
+        shutil.rmtree(self.root / name)
+
+    async def leader(self):
+        return await next(iter(self.running.values())).call("leader")
+
+    def log(self, name):
+        return (self.root / f"{name}.log").read_text("utf-8")
+
+
+@asynccontextmanager
+async def group(root, peers):
+    """Yield a :class:`Group`, and kill its processes afterwards."""
+    async with anyio.create_task_group() as tasks:
+        nodes = Group(root, peers, tasks)
+        try:
+            yield nodes
+        finally:
+            await nodes.stop(how=signal.SIGKILL)
+
+
+# --- in the processes ---
+
+
+class Account:
+    def initial(self, actor):
+        return INITIAL
+
+    def apply(self, balance, operation):
+        if balance + operation.operation_data < 0:
+            raise errors.TransactionRefused("not enough money")
+        return balance + operation.operation_data
+
+
+def _actor(name):
+    return AddressableReference.of(*name.split("/"))
+
+
+class Commands:
+    """What a test can ask of a node. An actor's name is its type, a slash and its key."""
+
+    def __init__(self, node, store):
+        self._node, self._store = node, store
+
+    async def wait_ready(self):
+        await self._node.wait_ready()
+
+    async def leader(self):
+        return (await self._node.raft.wait_leader(timeout=HANG)).key
+
+    async def hand_over(self, name):
+        await self._node.raft.transfer_leadership(NodeId(name))
+
+    async def change(self, amounts, **options):
+        operations = [(_actor(name), "change", amount) for name, amount in amounts.items()]
+        await self._node.transactions.coordinator.transact(operations, **options)
+
+    async def read(self, names):
+        return list((await self._node.transactions.coordinator.snapshot(map(_actor, names), within=HANG)).values())
+
+    async def claim(self, key, **options):
+        """Set a key of the store unless it has a value, and return whether that was so."""
+        command = UserCommand({"CompareAndSet": {"key": key, "expected": None, "value": True}})
+        return (await self._node.raft.propose(command, **options)).result
+
+    async def keys(self):
+        await self._node.raft.read_index()
+        return sorted(self._store.values)
+
+    async def die_at_commit(self, *, is_committed):
+        """Kill the process just before or after the group's entry for its next transaction."""
+        from orbit_net._transports.raft.system_client import SystemClient
+
+        submit = SystemClient.submit
+
+        async def fatal(client, request, *arguments):
+            if request[0] != "commit":
+                return await submit(client, request, *arguments)
+            if is_committed:
+                await submit(client, request, *arguments)
+            return os.kill(os.getpid(), signal.SIGKILL)
+
+        SystemClient.submit = fatal
+
+
+async def _respond(commands, line):
+    number, command, arguments, options = json.loads(line)
+    try:
+        response = None, await getattr(commands, command)(*arguments, **options)
+    except errors.OrbitError as error:
+        public = next(kind for kind in type(error).__mro__ if hasattr(errors, kind.__name__))
+        response = public.__name__, str(error)
+    print(json.dumps([number, *response]), flush=True)
+
+
+async def _run_commands(commands, tasks):
+    pending = b""
+    while True:
+        await anyio.wait_readable(0)
+        if not (data := os.read(0, 65_536)):  # the test has ended
+            os._exit(1)
+        *lines, pending = (pending + data).split(b"\n")
+        for line in lines:
+            tasks.start_soon(_respond, commands, line)
+
+
+async def serve(
+    name, peers, *, types=("Account",), hosts=None, has_store=False, database=None, snapshot_threshold=None
+):
+    """Run a node with an ``Account`` for each of ``types``, and the type ``Row`` if it has a ``database``."""
+    participants = {actor_type: Account() for actor_type in types}
+    if database is not None:
+        from support.postgres_bank import change
+
+        participants["Row"] = PostgresParticipant(database, change)
+    if snapshot_threshold is not None:
+        from orbit_net._node import group as member
+
+        member.CONFIG = replace(member.CONFIG, snapshot_threshold=snapshot_threshold)
+    store = KeyValueStore() if has_store else None
+    node = EmbeddedNode(name, peers, data=name, participants=participants, hosts=hosts, state_machine=store)
+    async with node, anyio.create_task_group() as tasks:
+        tasks.start_soon(_run_commands, Commands(node, store), tasks)
+        await node.run()
+        tasks.cancel_scope.cancel()
+
+
+if __name__ == "__main__":
+    OPTIONS = json.loads(sys.argv[1])
+    anyio.run(lambda: serve(**OPTIONS), backend=OPTIONS.pop("backend", "asyncio"))
