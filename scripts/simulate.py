@@ -1,11 +1,11 @@
-"""Run a simulation (docs/internals/testing.md): ``python scripts/simulate.py raft|tx|replicas|actors [--help]``."""
+"""Run a simulation (docs/internals/testing.md): ``python scripts/simulate.py NAME [--help]``."""
 
 import sys
 from importlib import import_module
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-PACKAGES = {"raft": "raft", "tx": "transactions", "replicas": "replicas", "actors": "actors"}
+PACKAGES = {"raft": "raft", "tx": "transactions", "replicas": "replicas", "group": "group", "actors": "actors"}
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in PACKAGES:

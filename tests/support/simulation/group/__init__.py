@@ -1,0 +1,1 @@
+"""Simulation of whole embedded nodes: replicated participants, mixed transactions and idempotency keys."""

@@ -1,0 +1,196 @@
+"""A simulated group of embedded nodes: its variant, its run under faults, and the checks at its end."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from random import Random
+from unittest import mock
+
+from orbit_net._transports.raft.member.duties import CONFIG
+from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net.raft import HeartBeat
+from support.simulation.group.clients import Clients, reference
+from support.simulation.group.faults import GroupFaults
+from support.simulation.group.history import History
+from support.simulation.group.machines import on_simulated_machines
+from support.simulation.group.member import Member
+from support.simulation.group.program import INITIAL, JOURNAL
+from support.simulation.network import Conditions
+from support.simulation.violation import InvariantViolation
+from support.simulation.world import World
+
+__all__ = ["Cluster", "Variant"]
+
+_RECOVERY = 120.0
+"""Seconds without faults for each step of the end. A participant in doubt queries at least every 30 s."""
+
+
+@dataclass(frozen=True)
+class Variant:
+    """The shape of a run. ``every`` is the mean time between faults, and ``pace`` that between bursts of requests.
+
+    ``ambush`` is the probability of a fault just after an ``apply``.
+    """
+
+    voters: str
+    hosts: dict
+    snapshot_threshold: int
+    every: float
+    pace: float
+    ambush: float
+    network: Conditions
+
+    @classmethod
+    def of(cls, seed):
+        """Draw the variant of a seed."""
+        choose = Random(seed).choice
+        return cls(
+            voters=choose(["abc", "abc", "abc", "abcde"]),
+            hosts=choose([{}, {"Till": "a"}, {"Till": "h"}, {"Till": "a", "Safe": "h"}]),
+            snapshot_threshold=choose([6, 20, 10_000]),
+            every=choose([1.0, 2.0, 4.0]),
+            pace=choose([0.1, 0.25]),
+            ambush=choose([0.0, 0.01, 0.03]),
+            network=choose([Conditions(spread=0.002), Conditions(spread=0.02), Conditions(loss=0.005, spread=0.005)]),
+        )
+
+    @property
+    def names(self):
+        return sorted({*self.voters, *self.hosts.values()})
+
+
+class Cluster:
+    """The nodes of one seed. As a context manager, it patches their environment, and kills them on exit."""
+
+    def __init__(self, seed, variant=None):
+        self.variant = variant or Variant.of(seed)
+        self.world = World(seed)
+        self.history = History()
+        self.members = {name: Member(self, name) for name in self.variant.names}
+        self.voters = [each for each in self.members.values() if each.is_voter]
+        self.replicated = [f"Account/{number}" for number in range(4)]
+        self.accounts = self.replicated + [f"{each}/{number}" for each in self.variant.hosts for number in range(2)]
+        self.clients = Clients(self)
+        self.faults = None
+        self.is_closed = False
+        """Set once no further call may start."""
+        self._stack = ExitStack()
+
+    def __enter__(self):
+        write, submit = SystemState._write, SystemClient.submit
+
+        def observed_write(state, index, is_success, result, writes, stamp):
+            try:
+                self.history.applied(index, writes)
+            except InvariantViolation as error:
+                self.world.broke(error)
+            return write(state, index, is_success, result, writes, stamp)
+
+        def ambushed_submit(client, request, key, timeout):
+            if self.faults is not None and request[0] == "commit" and request[2] is not None:
+                self.faults.strand(self.world.current)
+            return submit(client, request, key, timeout)
+
+        # Fewer ticks and heartbeats leave more of the CPU time to transactions.
+        timers = {"election_timeout": (0.5, 1.0), "heartbeat_interval": 0.15, "tick": 0.05}
+        config = replace(CONFIG, snapshot_threshold=self.variant.snapshot_threshold, **timers)
+        self._stack.enter_context(mock.patch("orbit_net._node.group.CONFIG", config))
+        self._stack.enter_context(mock.patch.object(SystemState, "_write", observed_write))
+        self._stack.enter_context(mock.patch.object(SystemClient, "submit", ambushed_submit))
+        self._stack.enter_context(on_simulated_machines(self.world))
+        self._stack.enter_context(self.world)
+        return self
+
+    def __exit__(self, *_):
+        self._stack.close()
+
+    def ambush(self, member):
+        """Report that a member runs an ``apply``."""
+        if self.faults is not None:
+            self.faults.ambush(member.host)
+
+    def run(self, requests):
+        """Start the nodes, make requests under faults, and check the history and the recovery."""
+        world, random = self.world, self.world.random
+        world.say(str(self.variant))
+        for member in self.members.values():
+            member.boot()
+        self._wait_for("the start", lambda: [name for name, each in self.members.items() if not each.is_whole])
+        self._read_all()
+        world.network.conditions = self.variant.network
+        self.faults = GroupFaults(self)
+        if random.random() < 0.5:  # later, the entries of other calls would mostly spoil it
+            self.faults.reinstate()
+        while self.clients.started < requests:
+            world.run(max(world.now, self.faults.quiet_until) + random.expovariate(1 / self.variant.pace))
+            for _ in range(random.choice([1, 1, 2, 4])):
+                self.clients.start_request()
+        if random.random() < 0.5:
+            self._lose_coordinator()
+        self.faults.end()
+        self._settle()
+        self.clients.repeat_keys()
+        world.run(world.now + 0.01 * requests)
+        self.is_closed = True
+        self._settle()
+        self.history.check(self._read_all())
+
+    def _lose_coordinator(self):
+        """Let a voter die with its disk for good, in the middle of its commits."""
+        for _ in range(8):
+            self.clients.start_request()
+        self.world.run(self.world.now + self.world.random.uniform(0.003, 0.04))
+        self.faults.lose_disk(is_final=True)
+
+    def _survivors(self):
+        return [each for each in self.members.values() if not each.is_gone]
+
+    def _settle(self):
+        def unfinished():
+            return [*self.clients.unfinished, *(left for each in self._survivors() for left in each.unfinished())]
+
+        self._wait_for("the recovery", unfinished)
+
+    def _wait_for(self, step, unfinished):
+        deadline = self.world.now + _RECOVERY
+        while left := unfinished():
+            if self.world.now > deadline:
+                raise InvariantViolation(f"{step} is unfinished after {_RECOVERY:g} s without faults: {left}")
+            self.world.run(self.world.now + 0.1)
+
+    def _on_each_voter(self, task):
+        """Run ``task(member)`` in each voter's process, and return the results by name."""
+        results, voters = {}, [each for each in self._survivors() if each.is_voter]
+
+        async def run(member):
+            results[member.name] = await task(member)
+
+        for member in voters:
+            member.host.spawn(run, member)
+        self._wait_for(f"the {task.__name__}", lambda: [each.name for each in voters if each.name not in results])
+        return results
+
+    def _read_all(self):
+        """Return the states of all accounts and of the journal, on which all voters must agree."""
+
+        async def flush(member):  # no request of a cancelled caller commits after a later one of its node
+            await member.node.wait_ready()
+            await member.node.raft.propose(HeartBeat(), timeout=_RECOVERY, idempotency_key=f"{member.name} {now}")
+
+        async def read(member):
+            coordinator = member.node.transactions.coordinator
+            states = {}
+            for name in self.accounts:  # singly, so that a replicated one is read from this member's replica
+                [states[name]] = (await coordinator.snapshot([reference(name)], within=_RECOVERY)).values()
+            await member.node.raft.read_index()
+            return states | {JOURNAL: [INITIAL[0], list(member.journal.tokens)]}
+
+        now = self.world.now
+        self._on_each_voter(flush)
+        views = self._on_each_voter(read)
+        first, *others = views.values()
+        if any(view != first for view in others):
+            raise InvariantViolation(f"the voters disagree: {views}")
+        return first
