@@ -13,15 +13,18 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Generic, NoReturn, TypeVar
 
 import anyio
+import anyio.lowlevel
 
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.termination import call_later
 from orbit_net._base.validation import invalid_argument
 from orbit_net._node.node import EmbeddedNode
+from orbit_net._rpc.server.background import Job, jobs_of
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable
     from types import TracebackType
 
     from anyio.abc import TaskStatus
@@ -38,13 +41,18 @@ _LOG_TIMEOUT: Final = 2.0
 _log: Final = logging.getLogger("orbit_net.node")
 
 
-def exit_on_failure(node: Node) -> ExitingNode[Node]:
+def exit_on_failure(node: Node, *, background: Iterable[Callable[[], Awaitable[object]]] = ()) -> ExitingNode[Node]:
     """Return a resource that runs an :class:`EmbeddedNode` or a ``RaftMember``, and ends the process if that fails.
 
     Pass it to a function of :mod:`orbit_net.frameworks`, or use it in ``async with``. Both give you the node itself.
 
     After a failure it logs the cause, and exits with status 1 and without cleanup, so that a supervisor restarts the
     process. An error while the node opens or closes is raised instead. A node that you stop yourself ends no process.
+
+    Args:
+        node: The node, not yet open.
+        background: Async functions to run while the node is open. They are cancelled before it closes. If one raises an
+            exception, the process exits in the same way.
 
     Example::
 
@@ -55,14 +63,15 @@ def exit_on_failure(node: Node) -> ExitingNode[Node]:
 
         if not isinstance(node, RaftMember):
             raise invalid_argument("node", node, "an EmbeddedNode or a RaftMember")
-    return ExitingNode(node)
+    return ExitingNode(node, background)
 
 
 class ExitingNode(Openable, Generic[Node]):
     """The resource of :func:`exit_on_failure`."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, background: Iterable[Callable[[], Awaitable[object]]]) -> None:
         self._node = node
+        self._background = background
         self._tasks = TaskOwner("a node")
         self._serving: anyio.CancelScope | None = None
         self._closed: anyio.Event | None = None
@@ -71,24 +80,22 @@ class ExitingNode(Openable, Generic[Node]):
     async def open(self) -> Node:
         """Open the node, and return it."""
         self._bind_loop()
+        jobs = jobs_of(self._background)
         await self._tasks.open()
         try:
-            await self._tasks.start(self._run)
+            await self._tasks.start(self._run, jobs)
         except BaseException:
             await self._tasks.close()
             raise
         return self._node
 
-    async def _run(self, task_status: TaskStatus[None]) -> None:
+    async def _run(self, jobs: list[Job], task_status: TaskStatus[None]) -> None:
         self._closed = anyio.Event()
         try:
             async with self._node:
                 with anyio.CancelScope() as self._serving:
                     task_status.started()
-                    try:
-                        await self._node.wait_stopped()
-                    except OrbitError as error:  # before the node closes, which waits for a write that hangs
-                        self._exit(error)
+                    await self._serve(jobs)
         except Exception as error:
             if self._serving is None or self._serving.cancel_called:
                 raise
@@ -96,12 +103,28 @@ class ExitingNode(Openable, Generic[Node]):
         finally:
             self._closed.set()
 
-    def _exit(self, error: Exception) -> NoReturn:
+    async def _serve(self, jobs: list[Job]) -> None:
+        async with anyio.create_task_group() as tasks:
+            for job in jobs:
+                tasks.start_soon(self._run_job, job)
+            try:
+                await self._node.wait_stopped()
+            except OrbitError as error:  # before the node closes, which waits for a write that hangs
+                self._exit(error)
+            tasks.cancel_scope.cancel()
+
+    async def _run_job(self, job: Job) -> None:
+        try:
+            await job.run(anyio.lowlevel.checkpoint)
+        except Exception as error:  # noqa: BLE001 - it ends the process
+            self._exit(error, f"the background job {job.name}")
+
+    def _exit(self, error: Exception, job: str | None = None) -> NoReturn:
         call_later(_LOG_TIMEOUT, os._exit, _STATUS)
         try:
-            trace = None if isinstance(error, OrbitError) else error
+            trace = None if job is None and isinstance(error, OrbitError) else error
             _log.critical(
-                "exiting with status %d, because %r has failed: %s", _STATUS, self._node, error, exc_info=trace
+                "exiting with status %d, because %s has failed: %s", _STATUS, job or self._node, error, exc_info=trace
             )
             logging.shutdown()
             with suppress(AttributeError):  # a process may have no stdout

@@ -36,7 +36,12 @@ class Store(KeyValueStore):
         return super().apply(index, command)
 
 node = EmbeddedNode("a", {peers}, data="data", state_machine=Store())
-app = FastAPI(lifespan=lifespan(exit_on_failure(node)))
+
+async def follow():
+    async for _ in ReplicatedKeyValue(node.raft).watch("crash"):
+        raise LookupError("a bug in a job")
+
+app = FastAPI(lifespan=lifespan(exit_on_failure(node, background=[follow])))
 
 @app.put("/{{key}}")
 async def put(key: str):
@@ -117,6 +122,30 @@ async def test_error_at_the_start_is_raised_and_a_requested_stop_ends_no_process
         exit_on_failure(lambda: node)
 
 
+@pytest.mark.parametrize("closes_itself", [False, True])
+async def test_background_jobs_end_before_the_node_closes(tmp_path, closes_itself):
+    peers, is_held = peers_named("a"), anyio.Event()
+    node = member("a", peers, tmp_path)
+
+    async def lead():
+        async with ReplicatedKeyValue(node.raft).lock("job"):
+            is_held.set()
+            await anyio.sleep_forever()
+
+    async def follow():
+        async for _ in ReplicatedKeyValue(node.raft).watch("other"):
+            pass
+
+    async with exit_on_failure(node, background=[lead, follow, anyio.lowlevel.checkpoint]):
+        await is_held.wait()
+        if closes_itself:
+            await node.aclose()
+    async with member("a", peers, tmp_path) as again:
+        assert closes_itself or await ReplicatedKeyValue(again.raft).get("job") is None
+    with pytest.raises(ConfigurationError, match="a list of async functions"):
+        await exit_on_failure(member("a", peers, tmp_path), background=lead).open()
+
+
 async def test_cancellation_at_any_checkpoint_frees_the_port():
     async def use():
         async with exit_on_failure(EmbeddedNode("a", peers)):
@@ -134,8 +163,12 @@ async def test_cancellation_at_any_checkpoint_frees_the_port():
 @pytest.mark.posix("uvicorn is stopped by a signal")
 @pytest.mark.parametrize(
     ("method", "path", "cause"),
-    [("PUT", "/fail", "the database is locked"), ("POST", "/bug", "an internal error")],
-    ids=["state machine", "internal error"],
+    [
+        ("PUT", "/fail", "the database is locked"),
+        ("POST", "/bug", "an internal error"),
+        ("PUT", "/crash", "the background job follow has failed: a bug in a job"),
+    ],
+    ids=["state machine", "internal error", "job"],
 )
 def test_uvicorn_stops_gracefully_on_sigterm_and_exits_with_1_when_its_node_fails(tmp_path, method, path, cause):
     pytest.importorskip("fastapi")

@@ -3,8 +3,8 @@
 import pytest
 
 from orbit_net.errors import ConfigurationError, NotLeader, OutcomeUnknown, ProposalDropped
-from orbit_net.interceptors import BearerAuthentication
 from orbit_net.health import ServingStatus
+from orbit_net.interceptors import BearerAuthentication
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, KeyValueStore, NodeLeave, RaftMember, ReplicatedKeyValue
 from support.embedded_nodes import member, peers_named, running, secret

@@ -183,7 +183,7 @@ def test_each_order_is_charged_once_in_a_kill_a_rolling_restart_a_lost_volume_an
 
     program = edited(SHOW_PRICE, ("range(1, 501)", "range(1, 200_000)"), ("return 100", "return 1_000_000"))
     with ExitStack() as stack:
-        shop = Shop(stack, tmp_path, program.replace("tasks.start_soon(report_nightly)", ""))
+        shop = Shop(stack, tmp_path, program.replace(", report_nightly]", "]"))
         shop.start("abc")
         shop.wait_ready("abc")
         shop.set_price(1, "abc")
@@ -214,6 +214,23 @@ def test_each_order_is_charged_once_in_a_kill_a_rolling_restart_a_lost_volume_an
     assert "Traceback" not in shop.output
 
 
+OWN_LIFESPAN = (
+    "app = FastAPI(lifespan=lifespan(exit_on_failure(node, background=[follow_settings, report_nightly])))",
+    """
+from contextlib import asynccontextmanager
+
+@asynccontextmanager
+async def own_lifespan(app):
+    async with exit_on_failure(node), anyio.create_task_group() as tasks:
+        tasks.start_soon(follow_settings)
+        tasks.start_soon(report_nightly)
+        yield
+        tasks.cancel_scope.cancel()
+
+app = FastAPI(lifespan=own_lifespan)""",
+)
+
+
 def test_process_stops_on_sigterm_without_a_majority_and_exits_with_1_after_a_failure(tmp_path):
     """The shop's watch sees the failure first, and its error ends the block of ``exit_on_failure``."""
     failing_store = """
@@ -226,7 +243,8 @@ class FailingStore(KeyValueStore):
 
 
 node = """
-    program = edited(("\nnode = ", failing_store), ("=KeyValueStore()", "=FailingStore()"), ("sleep(60)", "sleep(0.2)"))
+    store = ("\nnode = ", failing_store), ("=KeyValueStore()", "=FailingStore()")
+    program = edited(*store, ("sleep(60)", "sleep(0.2)"), OWN_LIFESPAN)
     with ExitStack() as stack:
         shop = Shop(stack, tmp_path, program)
         shop.start("a")
