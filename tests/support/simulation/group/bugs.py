@@ -25,11 +25,13 @@ _EARLY_REFUSAL = """node = self._node
 
 BUGS = {
     # --- the leader
-    "the overlay is kept across terms": Bug(Evaluator, "_trim_overlay", "if term != self._term:", "if False:"),
+    "the overlay is kept across terms": Bug(Evaluator, "_trim_overlay", "if term != self._term:", "if False:", seed=3),
     "a request is evaluated before earlier terms are applied": Bug(
         Evaluator, "append", "if applied < core.tracker.start:", "if False:"
     ),
-    "a refusal is reported from uncommitted state": Bug(SystemClient, "submit", "outcome: Outcome =", _EARLY_REFUSAL),
+    "a refusal is reported from uncommitted state": Bug(
+        SystemClient, "submit", "outcome: Outcome =", _EARLY_REFUSAL, seed=3
+    ),
     "the overlay has no rows": Bug(Evaluator, "_read", "self._rows.get(row)", "None"),
     "a read is not validated": Bug(Executor, "_commit", "(True, False) if has_reads else (False,)", "(False,)"),
     # --- keys
@@ -39,23 +41,24 @@ BUGS = {
     ),
     "a command in flight is applied again": Bug(SystemState, "_admit", "if may_be_used and", "if False and"),
     "a refusal is reported although the key has committed meanwhile": Bug(
-        GroupAttempts, "_look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False"
+        GroupAttempts, "_look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=5
     ),
     # --- mixed transactions
     "a commit ignores the coordinator's epoch": Bug(
-        Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False"
+        Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False", seed=14
     ),
     "a recorded commit is resolved as aborted": Bug(
-        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:"
+        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=5
     ),
     "only the coordinator reports an outcome": Bug(
         GroupEngine,
         "state_in_group",
         "if known is not None and",
         "if identity.coordinator != self.node_id or known is not None and",
+        seed=4,
     ),
     # --- reads
     "a member reads without a read index": Bug(
-        ReplicatedActors, "catch_up", "await self.group.read_index(timeout)", "pass"
+        ReplicatedActors, "catch_up", "await self.group.read_index(timeout)", "pass", seed=2
     ),
 }
