@@ -12,6 +12,7 @@ from hashlib import sha256
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._operations.backup.raft_log import write_restored_log
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.common.wal.folders import NODE, check_folder
@@ -20,7 +21,7 @@ from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.storage.hosts import GROUP, Host, write_hosts
 from orbit_net._transports.transactions.storage.marks import PINNED, write_mark
 from orbit_net.errors import ConfigurationError, StorageError
-from orbit_net.raft import DurableStorage, HardState, Membership
+from orbit_net.raft import Membership
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -97,8 +98,4 @@ def _write_votes(backup: EmbeddedBackup, node: NodeId, path: Path, bump: int) ->
 
 def _write_raft(backup: EmbeddedBackup, head: SnapshotHead, node: NodeId, path: Path, bump: int) -> None:
     members = replace(Membership.of(head.voters), cluster=_new_id(backup, bump, GROUP))
-    term = head.term + 1
-    with closing(DurableStorage(path)) as storage:
-        storage.load()
-        storage.check_owner(str(node), is_empty=True, is_member=True)
-        storage.persist(HardState(term), Snapshot(head.index + bump, term, members, backup.snapshot), ())
+    write_restored_log(path, node, Snapshot(head.index + bump, head.term + 1, members, backup.snapshot))

@@ -97,7 +97,7 @@ async def test_group_without_hosts_needs_only_a_majority_and_lock_tokens_rise(cl
             await nodes["a"].transact(transfer(5))
         shutil.rmtree(tmp_path / "c")
         await lose_and_restore(nodes, restore, *"abc")
-        await nodes.start("a", "c")
+        await nodes.start(*"abc")
         store = ReplicatedKeyValue(nodes.nodes["c"].raft)
         assert (await nodes.read("c", ANN, BOB), await store.get("price")) == ([70, 130], 30)
         async with store.lock("job") as later:
@@ -153,14 +153,36 @@ async def test_host_that_is_not_restored_is_refused(cli, restore, tmp_path):
         await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
         await nodes.stop("b")
         await lose_and_restore(nodes, restore, "a", "c")
-        await nodes.start("a", "c")
+        await nodes.start("a", "c", wait=False)
         for _ in ("with its old folder", "with none"):
             with pytest.raises(ConfigurationError, match="is new or obsolete"):
                 await nodes.start("b")
             shutil.rmtree(tmp_path / "b")
         await restore("b")
         await nodes.start("b")
+        await nodes.nodes["a"].wait_ready()
         assert await nodes.read("a", SAFE, TILL) == [70, 130]
+
+
+@pytest.mark.parametrize("again", ["a", "ab"])
+async def test_nodes_that_are_restored_again_follow_those_that_have_kept_their_folders(
+    cli, restore, tmp_path, caplog, again
+):
+    async with bank(tmp_path) as nodes:
+        await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
+        await lose_and_restore(nodes, restore, *"abc")
+        await nodes.start(*"abc")
+        await nodes["a"].transact(transfer(30))
+        await nodes.read("c", ANN)
+        for name in again:
+            await nodes.destroy(name)
+            await restore(name)
+        if again == "ab":
+            await nodes.stop("c")
+            await nodes.start(*again, wait=False)
+            await until(lambda: "only if all voters respond: waiting for default:c" in caplog.text)
+        await nodes.start("c" if again == "ab" else "a")
+        assert [await nodes.read(name, ANN) for name in "abc"] == [[70]] * 3
 
 
 async def test_refused_restore_changes_nothing(cli, restore, tmp_path):

@@ -17,6 +17,7 @@ from orbit_net._actors.homes.store import RecordStore
 from orbit_net._actors.keyspace.core.commands import decode_request, encode_request
 from orbit_net._actors.node.backup.actor_records import prepare_actors
 from orbit_net._actors.node.store.record import record_identity
+from orbit_net._operations.backup.raft_log import write_restored_log
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.folders import NODE, check_folder, names_in
 from orbit_net._transports.raft.applying.applier import restoring
@@ -83,11 +84,8 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             data: Iterable[bytes] = backup.snapshot
             if backup.keyspace is not None:
                 data = chain(section_of(backup.system, has_machine=True), _renewed(backup.keyspace, config, bump))
-            term = backup.raft.term + 1
-            with closing(DurableStorage(folder / "raft")) as storage:
-                storage.load()
-                storage.check_owner(str(node), is_empty=True, is_member=True)
-                storage.persist(HardState(term), Snapshot(backup.raft.index + bump, term, members, data), ())
+            snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, data)
+            write_restored_log(folder / "raft", node, snapshot)
         record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
         store.save(Record(fresh=True) if backup.unsharded else record)
     return len(states)

@@ -187,6 +187,9 @@ _FOUNDING: Final = (
     "%s has an empty log, and founds no Raft group unless all voters respond with empty logs: waiting for %s. "
     "Start them, or correct the list of voters"
 )
+_NOT_CAUGHT_UP: Final = (
+    "%s was restored or has lost its log, so its vote counts only if all voters respond: waiting for %s. Start them"
+)
 FORMER_VOTERS: Final = (
     "%s cannot be elected: most voters have lost their logs, so it needs every vote, also that of %s, whose removal "
     "is not in a snapshot yet. Start the nodes that have kept their logs, or run orbit-net members force-new-cluster"
@@ -269,8 +272,9 @@ class StateChangePublisher:
         """Warn if a node without a leader may not found a cluster, or may not start an election."""
         core = driver.core
         silent = core.bootstrap.silent
-        if silent and not core.log.last_index and not driver.stopped and self._founding.count(anyio.current_time()):
-            _log.warning(_FOUNDING, self._node, ", ".join(sorted(silent)))
+        needs_all = core.newcomer or not core.log.last_index
+        if silent and needs_all and not driver.stopped and self._founding.count(anyio.current_time()):
+            _log.warning(_NOT_CAUGHT_UP if core.log.last_index else _FOUNDING, self._node, ", ".join(sorted(silent)))
         with_log = core.bootstrap.with_log
         if with_log and not self._joining and not core.log.last_index and core.timer.is_long_outage:
             self._joining = True
