@@ -7,7 +7,9 @@ import pytest
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, StorageError, TransactionAborted
 from orbit_net.model import AddressableReference
+from orbit_net.raft import KeyValueStore
 from orbit_net.transactions import move_states, replicate_states
+from support.command_line import CommandLine
 from support.embedded_nodes import ACCOUNTS, peers_named
 from support.replicated_nodes import ANN, TILL, bank, transfer
 
@@ -157,3 +159,21 @@ async def test_step_names_each_mistake_and_marks_nothing(tmp_path):
                 await replicate_states(name, tmp_path / folder, types)
         await nodes.start("a")
         assert len(nodes.nodes["a"].transactions.state(large)) == 2_000_000
+
+
+async def test_step_refuses_the_folder_of_a_peer_that_stores_nothing(tmp_path):
+    async with bank(tmp_path, hosts={"Account": "b"}) as nodes:
+        await nodes["b"].transact([(ACCOUNTS[0], "set", 1)])
+        await nodes.stop()
+        with pytest.raises(StorageError, match="is not the folder of default:b"):
+            await replicate_states("b", tmp_path / "a", "Account")
+        await nodes.start(*"abc")
+        assert await nodes.read("a", ACCOUNTS[0]) == [1]
+
+
+async def test_status_says_why_a_type_refuses_transactions(tmp_path, capsys):
+    async with bank(tmp_path, hosts={"Account": "b"}, machine=KeyValueStore) as nodes:
+        await nodes.stop("c")
+        await nodes.start("c", hosts={})
+        output = await CommandLine(capsys)("status --interval 0 --json", nodes.peers["a"])
+        assert "refuses transactions on 'Account': default:c knows that default:b has its states" in output

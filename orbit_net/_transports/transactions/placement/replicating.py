@@ -15,7 +15,7 @@ from orbit_net._transports.common.wal.folders import transaction_folder
 from orbit_net._transports.transactions.placement.move import Folder, check_path
 from orbit_net._transports.transactions.storage.hosts import Host
 from orbit_net._transports.transactions.storage.marks import REPLICATING, check_not_moving, read_mark, write_mark
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -54,11 +54,14 @@ def _mark(node: NodeId, data: Path, types: list[str]) -> int:
     check_not_moving(path / "votes")
     with ExitStack() as logs:
         folder = Folder(node, path, logs)
+        known = folder.hosts.get(str(node), Host())
+        if known.log_id not in (0, folder.votes.log_id):
+            raise StorageError(f"cannot replicate states: {data} is not the folder of {node}, which was {known.folder}")
         counts = Counter(actor.addressable_type for actor in folder.states)
-        hosted = {*counts, *folder.hosts.get(str(node), Host()).types}
+        hosted = {*counts, *known.types}
         for actor_type in set(types) - hosted:
-            known = ", ".join(map(repr, sorted(hosted))) or "no type"
-            raise ConfigurationError(f"cannot replicate {actor_type!r}: {node} hosts {known} in {data}")
+            names = ", ".join(map(repr, sorted(hosted))) or "no type"
+            raise ConfigurationError(f"cannot replicate {actor_type!r}: {node} hosts {names} in {data}")
         for actor, text in folder.states.items():
             if actor.addressable_type in types and (size := len(write_json((str(actor), text)))) > _MAX_STATE:
                 raise ConfigurationError(
