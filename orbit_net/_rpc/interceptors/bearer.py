@@ -57,7 +57,8 @@ class BearerToken(CredentialsInterceptor):
             # RFC 6750 §5.3: a bearer token must not be sent in plaintext. Checked before the provider runs, since that
             # may send credentials itself.
             if not call.secure and not self._allow_plaintext:
-                raise RpcError(Status.UNAUTHENTICATED, "a bearer token needs TLS, but the channel is plaintext")
+                text = "a bearer token needs TLS, but the channel is plaintext: add tls=, or pass allow_plaintext=True"
+                raise RpcError(Status.UNAUTHENTICATED, text)
             token = self._token if isinstance(self._token, str) else await _ask(self._token)
             call.metadata["authorization"] = f"Bearer {token}"
         await proceed(call)

@@ -822,7 +822,10 @@ class RaftNode:
     def started(self) -> Driver:
         """Return the driver. Raises :class:`ConfigurationError` before the start."""
         if self.driver is None:
-            raise ConfigurationError("the Raft node was not started: await consensus.start(transport) first")
+            raise ConfigurationError(
+                "the Raft node was not started: await consensus.start(transport) first, or enter the node that has it "
+                "with 'async with'"
+            )
         return self.driver
 
     def _here(self) -> Driver:

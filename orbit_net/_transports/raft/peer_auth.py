@@ -234,9 +234,9 @@ class PeerAuthenticator:
             driver.halt(
                 RaftError(
                     f"cluster ID mismatch: the members {names} belong to another cluster than the log of {self._node}. "
-                    "They may have founded it after losing their data. The log of this node is unchanged. To keep it, "
-                    "stop those members, delete their Raft logs, and start this node before them. To discard it, "
-                    "delete the Raft log of this node"
+                    "The log of this node is unchanged. If they were restored from a backup, restore this node from it "
+                    "too. If they have lost their data and founded a new cluster, stop them, delete their Raft logs, "
+                    "and start this node before them. To discard the log of this node, delete it"
                 )
             )
 

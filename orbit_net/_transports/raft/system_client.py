@@ -106,26 +106,24 @@ class SystemClient:
         while True:
             request = encode(new_id(), "command", key, command.decode())
             try:
-                return _first_result((await node.propose_encoded(request, timeout, forward=self._forward)).result)
+                applied = await node.propose_encoded(request, timeout, forward=self._forward)
             except (OutcomeUnknown, LeaderNotReady) as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else doubt
                 timeout = deadline - anyio.current_time() - node.config.tick
                 if timeout <= 0 or node.started().stopped:
                     raise doubt or ProposalDropped(str(error)) from None
             except (NotLeader, ProposalDropped) as error:
-                if doubt is None or isinstance(error, _Refusal):
+                if doubt is None:
                     raise
                 raise doubt from error
+            else:  # also a refusal is final: its entry follows those of the earlier copies
+                return _first_result(applied.result)
             await anyio.sleep(node.config.tick)
-
-
-class _Refusal(ProposalDropped):
-    """The group has refused a command in an entry, which follows those of its earlier copies."""
 
 
 def _first_result(outcome: Outcome) -> Applied:
     if outcome.verdict not in (Verdict.SUCCEEDED, Verdict.REPEATED):
-        raise _Refusal(f"cannot propose the command: {outcome.result}")
+        raise ProposalDropped(f"cannot propose the command: {outcome.result}")
     if outcome.result is NOT_STORED:
         raise RaftError(_NOT_STORED % outcome.log_index)
     return Applied(outcome.log_index, outcome.result)

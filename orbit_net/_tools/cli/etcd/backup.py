@@ -1,8 +1,8 @@
 """``orbit-net backup``: a consistent online backup of a whole cluster."""
 
 import json as json_format
-from collections.abc import Mapping
-from contextlib import AsyncExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -16,8 +16,9 @@ from orbit_net._tools.cli.etcd.backup_files import Progress, as_line, read_file,
 from orbit_net._tools.cli.etcd.embedded_backup import embedded_requests
 from orbit_net._tools.cli.etcd.homes import ask_homes, response_of, survey
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
-from orbit_net._tools.cli.failure import CommandError
+from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.parameters import Json
+from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node import BackupRequest, StatePart
 from orbit_net.proto.orbit.node.services import HomesServiceStub
 
@@ -95,22 +96,22 @@ async def _orbit_requests(target: str, connection: ConnectionOptions) -> dict[st
 
 async def _copy(requests: Mapping[str, BackupRequest], writer: BackupWriter, connection: ConnectionOptions) -> None:
     async with AsyncExitStack() as stack:
-        streams = []
+        streams = {}
         for address in requests:
             channel = await stack.enter_async_context(any_member(address, connection))
-            streams.append(
-                await stack.enter_async_context(HomesServiceStub(channel, **connection.for_calls()).backup())
-            )
+            stub = HomesServiceStub(channel, **connection.for_calls())
+            streams[address] = await stack.enter_async_context(stub.backup())
         for step in range(_STEPS + 1):
-            for stream, request in zip(streams, requests.values(), strict=True):
-                await stream.send_message(request, end=step == _STEPS)
-            for stream in streams if step < _STEPS else ():
-                if await _receive(stream) is None:
-                    raise CommandError("a node ended the backup early")
+            for address, stream in streams.items():
+                with _naming(address):
+                    await stream.send_message(requests[address], end=step == _STEPS)
+            for address, stream in streams.items() if step < _STEPS else ():
+                if await _receive(address, stream) is None:
+                    raise CommandError(f"{address} ended the backup early")
         snapshots = 0
         with Progress("saving") as progress:
-            for stream in streams:
-                while (part := await _receive(stream)) is not None:
+            for address, stream in streams.items():
+                while (part := await _receive(address, stream)) is not None:
                     snapshots += part.raft is not None
                     # If the leader changed meanwhile there are two snapshots, and either is right.
                     if snapshots < 2 or part.view is not None or part.records or part.actors is not None:
@@ -118,7 +119,16 @@ async def _copy(requests: Mapping[str, BackupRequest], writer: BackupWriter, con
                         progress.update(writer.size)
 
 
-async def _receive(stream: "ClientStream[BackupRequest, StatePart]") -> StatePart | None:
-    with anyio.move_on_after(_SILENCE):
+async def _receive(address: str, stream: "ClientStream[BackupRequest, StatePart]") -> StatePart | None:
+    with anyio.move_on_after(_SILENCE), _naming(address):
         return await stream.recv_message()
-    raise CommandError(f"the backup timed out: a node sent nothing for {_SILENCE:g} s")
+    raise CommandError(f"the backup timed out: {address} sent nothing for {_SILENCE:g} s")
+
+
+@contextmanager
+def _naming(address: str) -> Iterator[None]:
+    try:
+        yield
+    except RpcError as error:
+        text = f"the backup failed at {address}, and has replaced no file: {error.message}"
+        raise CommandError(text, RPC_STATUS + error.status.value) from error

@@ -51,7 +51,8 @@ class Judge:
         if claim.log_id and known.log_id not in (0, claim.log_id, *claim.replaces):
             return (
                 f"the folder {claim.folder} of {claim.node} is new or obsolete: {self.name} knows that its states are "
-                f"in another folder, which was at {known.folder}. Check its path and volume. If that folder is lost, "
+                f"in another folder, which was at {known.folder}. Check its path and volume. If you are restoring a "
+                "backup, restore every node from the same file, under its own name. If that folder is lost, "
                 f"pass replaces='{known.log_id:x}': its built-in participants then lose all that only that folder "
                 "has. Never start it on the lost folder again"
             )
