@@ -17,6 +17,7 @@ from support.imports import loaded_by
 
 PEERS = {"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
 URL = "postgresql://app:s3cret@127.0.0.1/shop"
+DATABASE = PostgresParticipant(print, print, custom_settings=[])  # a URL would need the extra postgres
 RAFT = {"state_machine": KeyValueStore()}
 BANK = {"participants": {"Account": Amount()}, "hosts": {"Account": "a"}}
 
@@ -49,7 +50,7 @@ MISTAKES = {
     "machine and shared log": ({"data": None, "shared_log": URL, **RAFT}, "a single worker"),
     "shared log as bytes": ({"data": None, "shared_log": URL.encode()}, "connection string"),
     "replaces a name": ({"replaces": "node-a", **BANK}, "the ID from the error"),
-    "database without a host": ({"participants": {"Db": PostgresParticipant(URL, print)}}, "no node hosts 'Db'"),
+    "database without a host": ({"participants": {"Db": DATABASE}}, "no node hosts 'Db'"),
     "replicated function": ({"participants": {"Account": print}}, "a Behaviour"),
     "replicas without a folder": ({"participants": {"Account": Amount()}, "data": None}, "pass data="),
     "replica of no voter": ({"participants": {"Account": Amount()}, "voters": ["b"]}, "only the voters can use it"),
