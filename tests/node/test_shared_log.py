@@ -20,6 +20,7 @@ from orbit_net.proto.orbit.node import GetReportRequest, ListTransactionsRequest
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
 from orbit_net.transactions import PostgresParticipant, move_states
 from support import postgres_bank
+from support.command_line import CommandLine
 from support.embedded_nodes import ANN, Amount, change, host, is_ready, logged, peers_named, running
 from support.settle import until
 
@@ -97,6 +98,21 @@ async def test_worker_as_the_only_peer_notices_a_lost_folder_and_follows_a_move(
             await host("other", after, tmp_path / "new", hosts).open()
         await move_states({name: tmp_path / name for name in ("bank", "other")}, hosts, new=["other"])
         async with host("other", after, tmp_path, hosts):
+            assert await shop.transactions.coordinator.snapshot([ANN]) == {ANN: 70}
+
+
+async def test_worker_accepts_a_restored_host_once_its_record_is_deleted(tmp_path, database, capsys):
+    peers, file, cli = peers_named("shop", "bank"), str(tmp_path / "backup"), CommandLine(capsys)
+    async with running([worker(peers, database.url), host("bank", peers, tmp_path, HOSTS)]) as [shop, _]:
+        await change(shop, ANN)
+        await cli("backup", peers["shop"], file)
+    cli.options = []
+    await cli("snapshot restore", file, "--name=bank", f"--data={tmp_path}/new/bank")
+    async with worker(peers, database.url) as shop:
+        with pytest.raises(ConfigurationError, match="DELETE FROM orbit_hosts"):
+            await host("bank", peers, tmp_path / "new", HOSTS).open()
+        database.sql("DELETE FROM orbit_hosts")
+        async with host("bank", peers, tmp_path / "new", HOSTS):
             assert await shop.transactions.coordinator.snapshot([ANN]) == {ANN: 70}
 
 

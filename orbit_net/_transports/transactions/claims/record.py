@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import anyio
 
@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.transactions.claims.peers import Peers
     from orbit_net._transports.transactions.storage.hosts import Host
+
+
+_AFTER_RESTORE: Final = ". After a restore of all folders, run DELETE FROM orbit_hosts in that peer's shared log"
 
 
 class _Store(Protocol):
@@ -84,7 +87,7 @@ class ClaimRecord:
             async with self._lock:
                 judge = await self.read()
                 if (objection := judge.objection(claim)) is not None:
-                    return objection
+                    return objection if isinstance(self._store, _HostsFile) else objection + _AFTER_RESTORE
                 if claim.is_binding and (record := judge.record_with(claim)) != judge.record:
                     await run_to_completion(self._store.write, record)
         return None
