@@ -86,7 +86,7 @@ connections from ``[transport]``. Other components take the settings that are na
   - Used for: the state of durable actors.
   - Peer: etcd.
 - Key space forwarding:
-  - Used for: requests from a follower to the leader.
+  - Used for: requests from a follower to the leader, also the changes of an ``EmbeddedNode`` group.
   - Peer: etcd.
   - Settings outside a node: ``transport`` of ``KeyspaceServer``.
 - State in PostgreSQL:

@@ -1,6 +1,7 @@
 """Durable actors in three processes, on both event loops, through a kill and a rolling restart under load."""
 
 import random
+import shutil
 from contextlib import AsyncExitStack
 
 import anyio
@@ -9,36 +10,13 @@ from administration.cluster import Cluster
 
 from orbit_net.actors import connect
 from orbit_net.errors import InvocationFailed
+from support import failover_bank
 from support.etcd_server import etcd
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once, pytest.mark.posix("nodes are stopped by signals")]
 
 ACCOUNTS = [str(number) for number in range(20)]
-BANK = """
-from dataclasses import dataclass
-
-from orbit_net.actors import Actor, transactional
-from orbit_net.errors import InvocationFailed
-
-
-@dataclass
-class Funds:
-    money: int = 0
-
-
-class Account(Actor[Funds]):
-    async def deposit(self, amount: int) -> int:
-        self.state.money += amount
-        return self.state.money
-
-    @transactional
-    async def pay(self, to: str, amount: int) -> None:
-        await self.actor(Account, to).deposit(amount)
-        if amount > self.state.money:
-            raise InvocationFailed("insufficient funds")
-        self.state.money -= amount
-"""
 
 
 @pytest.fixture
@@ -48,10 +26,10 @@ def anyio_backend():
 
 
 class Load:
-    """A caller for each account. Any error but a rejected payment fails the test."""
+    """A caller for each account. Any error but a rejected payment fails the test: a proxy retries a lost call."""
 
     def __init__(self, client):
-        self.accounts = {key: client.ref("Account", key, timeout=HANG) for key in ACCOUNTS}
+        self.accounts = {key: client.actor(failover_bank.Account, key, timeout=HANG) for key in ACCOUNTS}
         self.balances = dict.fromkeys(ACCOUNTS, 0)
         self.is_over = False
         self._rounds = dict.fromkeys(ACCOUNTS, 0)
@@ -59,7 +37,7 @@ class Load:
 
     async def call(self, key):
         while not self.is_over:
-            await self.accounts[key].invoke("deposit", 1)
+            await self.accounts[key].deposit(1)
             self.balances[key] += 1
             if key in ACCOUNTS[:2]:
                 await self._pay(key, random.choice(ACCOUNTS[2:]), random.randrange(1, 5))
@@ -71,9 +49,9 @@ class Load:
     async def _pay(self, payer, payee, amount):
         if amount > self.balances[payer]:
             with pytest.raises(InvocationFailed, match="insufficient funds"):
-                await self.accounts[payer].invoke("pay", payee, amount)
+                await self.accounts[payer].pay(payee, amount)
         else:
-            await self.accounts[payer].invoke("pay", payee, amount)
+            await self.accounts[payer].pay(payee, amount)
             self.balances[payer] -= amount
             self.balances[payee] += amount
 
@@ -86,7 +64,7 @@ class Load:
 
 @pytest.mark.parametrize("directory", ["raft", "etcd"])
 async def test_durable_actors_fail_no_call_and_apply_each_once_in_a_failover_and_a_rolling_restart(tmp_path, directory):
-    (tmp_path / "bank.py").write_text(BANK, "utf-8")
+    shutil.copy(failover_bank.__file__, tmp_path / "bank.py")
     async with AsyncExitStack() as stack:
         settings = ""
         if directory == "etcd":
@@ -115,4 +93,4 @@ async def test_durable_actors_fail_no_call_and_apply_each_once_in_a_failover_and
                 await cluster.wait(name)
             await load.wait_for_every_account()
             load.is_over = True
-        assert {key: await account.invoke("deposit", 0) for key, account in load.accounts.items()} == load.balances
+        assert {key: await account.deposit(0) for key, account in load.accounts.items()} == load.balances

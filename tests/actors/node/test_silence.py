@@ -45,6 +45,7 @@ CONNECTIONS = {
     "_transports/transactions/claims/client.py": ["Claims"],
     "_actors/homes/directory.py": ["Homes"],
     "_actors/keyspace/server.py": ["Key space forwarding"],
+    "_node/group_services.py": ["Key space forwarding"],
     "_actors/node/client/cluster_client.py": ["`connect()`"],
     "_actors/node/reach/probe.py": ["Probes"],
     "_transports/raft/sending/grpc_transport.py": ["Raft"],
@@ -64,7 +65,11 @@ EAGER = TransportConfig(keep_alive_interval=1, keep_alive_timeout=2)
 
 
 def test_every_module_that_opens_connections_is_listed_with_the_rule_for_silence():
-    paths = [path for package in ("_actors", "_node", "_transports") for path in (PACKAGE / package).rglob("*.py")]
+    paths = [
+        path
+        for package in ("_actors", "_node", "_operations", "_transports")
+        for path in (PACKAGE / package).rglob("*.py")
+    ]
     found = {path.relative_to(PACKAGE).as_posix() for path in paths if OPENS.search(path.read_text("utf-8"))}
     assert found == set(CONNECTIONS)
     listed = (PACKAGE / "_transports/common/silence.py").read_text("utf-8").replace("``", "`")
