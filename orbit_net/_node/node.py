@@ -177,8 +177,6 @@ class EmbeddedNode(Openable):
         if invoke is not None:
             services.append(self._connection_service(invoke, security))
         self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
-        if self._replication is not None:
-            self._operator.closed_types = self._replication.engine.actors.closed
         services.append(BackupService(topology, self._operator, self._new_backup))
         self.server: Server = NodeServer(services, topology, self._operator, security, authenticate, self._step_aside)
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
@@ -313,6 +311,7 @@ class EmbeddedNode(Openable):
             self._tasks.start_soon(self._follow_readiness)
 
     def _start_replication(self, replication: Replication) -> None:
+        self._operator.closed_types = replication.engine.actors.closed
         if self._lone_group is None:
             self._tasks.start_soon(self._stop_on_failure, replication.placement.run)
             self._tasks.start_soon(replication.engine.run)
