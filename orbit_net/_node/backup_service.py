@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class BackupService(HomesServiceBase):
-    """Serves those whom ``operator`` admits. A backup counts as a change: it pauses the node, and has all its data."""
+    """Has the access rules of ``operator``. A backup counts as a change: it pauses the node, and has all its data."""
 
     def __init__(
         self, topology: Topology, operator: EmbeddedOperatorService, new_backup: Callable[[], NodeBackup]
@@ -31,10 +31,11 @@ class BackupService(HomesServiceBase):
         """Return the nodes that a backup needs, and whether this one can send the group's snapshot."""
         self._operator.check(changes=False)
         topology, group = self._topology, self._operator.group_services
+        has_other_voters = bool(topology.voters) and topology.own not in topology.voters
         layout = EmbeddedLayout(
             node=str(topology.own),
             hosts=sorted({str(host) for hosts in topology.hosts.values() for host in hosts}),
-            has_group=group is not None or topology.own not in topology.voters,
+            has_group=group is not None or has_other_voters,
         )
         addresses = {str(node): address for node, address in self._operator.members.addresses().items()}
         return GetHomesResponse(

@@ -18,7 +18,7 @@ from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.common.wal.folders import NODE, check_folder
 from orbit_net._transports.raft.core.messages import Snapshot
 from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
-from orbit_net._transports.transactions.storage.hosts import GROUP, Host, write_hosts
+from orbit_net._transports.transactions.storage.hosts import GROUP, GROUP_LOG_ID, Host, write_hosts
 from orbit_net._transports.transactions.storage.marks import PINNED, write_mark
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.raft import Membership
@@ -43,7 +43,6 @@ def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *
         names = ", ".join(sorted(each.key for each in backup.nodes))
         raise ConfigurationError(f"the backup has no node {node.key!r}: restore it under the same names, {names}")
     _prepare(folder)
-    write_mark(folder.restoring, True)
     _write_votes(backup, node, folder.transactions / "votes", bump)
     if backup.raft is not None and str(node) in backup.raft.voters:
         _write_raft(backup, backup.raft, node, folder.raft, bump)
@@ -51,10 +50,13 @@ def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *
 
 
 def _prepare(folder: DataFolder) -> None:
+    """Check that the folder is new, and mark it before anything else is written there."""
     try:
         if any(path.exists() for path in (folder.transactions, folder.raft, folder.path / "homes")):
             raise StorageError(f"{folder.path} already holds data: move it away, or name an empty folder")
         check_folder(folder.path, NODE)
+        make_directory(folder.path, LocalFiles())
+        write_mark(folder.restoring, True)
         make_directory(folder.transactions / "votes", LocalFiles())
     except OSError as error:
         raise StorageError(f"failed to create {folder.path}: {error}") from error
@@ -92,7 +94,7 @@ def _write_votes(backup: EmbeddedBackup, node: NodeId, path: Path, bump: int) ->
                 log.add(stored)
             write_mark(path / PINNED, section.pinned_types or None)
     if types := backup.replicated_types:
-        hosts[GROUP] = Host(types, log_id=1)
+        hosts[GROUP] = Host(types, GROUP_LOG_ID)
     write_hosts(path, hosts)
 
 

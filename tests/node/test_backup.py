@@ -117,6 +117,12 @@ async def test_node_without_peers_is_restored_with_its_keys(cli, restore, tmp_pa
         assert await nodes.read("a", ANN) == [70 if key else 40]
 
 
+async def test_nodes_with_an_empty_list_of_voters_need_no_group_for_a_backup(cli, tmp_path):
+    async with bank(tmp_path, "ab", hosts={"Account": "b"}, voters=[]) as nodes:
+        await nodes["a"].transact(transfer(30))
+        assert "hosted_states 2" in await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
+
+
 async def test_backup_fails_without_a_host_or_a_majority_and_keeps_the_earlier_file(cli, tmp_path):
     file = tmp_path / "backup"
     async with bank(tmp_path, hosts={"Till": "b"}) as nodes:

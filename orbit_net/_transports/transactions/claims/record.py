@@ -12,7 +12,7 @@ from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.transactions.claims.claim import Claim
 from orbit_net._transports.transactions.claims.peers import hosts_by_name
 from orbit_net._transports.transactions.claims.rules import Judge
-from orbit_net._transports.transactions.storage.hosts import GROUP, read_hosts, write_hosts
+from orbit_net._transports.transactions.storage.hosts import GROUP, GROUP_LOG_ID, read_hosts, write_hosts
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -74,8 +74,7 @@ class ClaimRecord:
 
     async def record_group(self, actor_type: str) -> None:
         """Record that the Raft group has the states of a type, in place of any former hosts."""
-        # A log ID makes the entry count, for 0.12.0 too.
-        claim = Claim(GROUP, {actor_type: (GROUP,)}, frozenset([actor_type]), log_id=1)
+        claim = Claim(GROUP, {actor_type: (GROUP,)}, frozenset([actor_type]), log_id=GROUP_LOG_ID)
         async with self._lock:
             judge = await self.read()
             if (record := judge.record_with(claim)) != judge.record:

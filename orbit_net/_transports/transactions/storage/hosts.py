@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 GROUP: Final = "the Raft group"
 """The name in the entry for the replicated types. It is no node's ID, which has a colon."""
+GROUP_LOG_ID: Final = 1
+"""The log ID in that entry. The group has no vote log, but an entry without an ID does not count, also for 0.12.0."""
 
 
 @dataclass(frozen=True, slots=True)
