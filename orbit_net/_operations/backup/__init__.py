@@ -1,1 +1,1 @@
-"""What all kinds of node share to take a backup."""
+"""The steps, messages and restored Raft log of a backup, for both kinds of node."""

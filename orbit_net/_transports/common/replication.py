@@ -37,7 +37,7 @@ Execute: TypeAlias = "Callable[[Any, Read], Evaluation]"
 
 
 class Verdict(Enum):
-    """What the group has done with a request."""
+    """The group's decision on a request."""
 
     SUCCEEDED = "succeeded"
     FAILED = "failed"

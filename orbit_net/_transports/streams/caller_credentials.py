@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit_net.interceptor import Interceptor
 
 Credential: TypeAlias = "tuple[Any, ...]"
-"""What each of the program's functions has returned for one caller. Empty if it has not been fetched."""
+"""The result of each of the program's functions for one caller. Empty if they have not been fetched."""
 
 _OPEN_STREAM: Final = "/orbit.shared.ConnectionService/OpenStream"
 

@@ -31,7 +31,7 @@ _POLL: Final = 0.05
 NEEDS_GROUP: Final = (
     "it needs an EmbeddedNode that is a member of a Raft group, an OrbitNode with the key space, or etcd"
 )
-"""What the commands for the members and the leader need."""
+"""The requirement in the errors of ``members`` and ``move-leader``."""
 
 ClusterTarget = Annotated[
     str, typer.Argument(metavar="TARGET", help="A member, or a comma-separated list to try in order.")

@@ -114,7 +114,7 @@ class OutcomeExchange:
         raise StateMachineFailed(
             f"apply() raised {type(self._error).__name__} at Raft entry {conflict.index} on this node, but not on "
             f"{conflict.witness}. Remove the cause, such as older code or a locked database, and restart this node: "
-            f"it then applies the command. If it should have raised on {conflict.witness} too, mend that node instead, "
+            f"it then applies the command. If it should have raised on {conflict.witness} too, fix that node instead, "
             "and delete .conflict.json in this node's Raft log"
         ) from self._error
 

@@ -15,7 +15,7 @@ FORMAT_METADATA: Final = {_FORMAT: "1"}
 
 
 class MemberSupport:
-    """What the peers of ``node`` have last reported. Without ``is_reported``, all are taken as current."""
+    """The latest reports of the peers of ``node``. Without ``is_reported``, all are taken as current."""
 
     def __init__(self, node: str) -> None:
         self.is_reported = False

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Pause:
-    """The pauses of ``node``, which may overlap. Whoever starts one limits its time."""
+    """The pauses of ``node``, which may overlap. The caller limits the time of each."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node

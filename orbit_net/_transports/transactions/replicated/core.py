@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Proposal:
-    """What a transaction submits to the group.
+    """A transaction's request to the group.
 
     Args:
         epoch: The coordinator's epoch before the first Prepare.
