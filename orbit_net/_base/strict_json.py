@@ -20,9 +20,13 @@ DEPTH: Final = 127
 
 TOO_DEEP: Final = f"arrays and objects are nested more than {DEPTH} levels deep"
 _SPACE: Final = " \t\n\r"
-_CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
-"""The JSON form of a key that is not a string. A value without such text needs no search."""
-_LEAVES: Final = frozenset({str, int, float, bool, type(None)})
+_CONVERTED_KEY: Final = re.compile(r'"[-0-9tfn](?:(?<=[-0-9])[0-9.e+-]*|rue|alse|ull)":')
+"""Matches the JSON form of each key that is not a string. A value without such text needs no search.
+
+One character class after the quote rejects most strings twice as fast as four alternatives do.
+"""
+_BRACES_TO_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
+_NO_STRUCTURE: Final = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
 class TooDeepError(ValueError):
@@ -47,12 +51,15 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
     except RecursionError:
         raise TooDeepError(TOO_DEEP) from None
     if len(text) > DEPTH:
-        _check_depth(text, value)
+        _check_depth(text)
     return value
 
 
-def write_json(value: Any) -> str:
-    """Return compact JSON. Raises :class:`TypeError` or :class:`ValueError` if JSON cannot represent the value."""
+def write_json(value: Any, *, may_be_deep: bool = True) -> str:
+    """Return compact JSON. Raises :class:`TypeError` or :class:`ValueError` if JSON cannot represent the value.
+
+    ``may_be_deep=False`` skips the check of the depth, for a value of a fixed shape.
+    """
     # The commonest results of actors, for which setting up the encoder is all the work.
     if value is None:
         return "null"
@@ -62,8 +69,8 @@ def write_json(value: Any) -> str:
         text = "".join(_encode(value, 0))
     except RecursionError:  # also for circular references
         raise TooDeepError(TOO_DEEP) from None
-    if len(text) > DEPTH:
-        _check_depth(text, value)
+    if may_be_deep and len(text) > DEPTH:
+        _check_depth(text)
     return text
 
 
@@ -92,7 +99,7 @@ def write_unicode_json(value: Any, *, may_be_deep: bool = True) -> str:
     except RecursionError:
         raise TooDeepError(TOO_DEEP) from None
     if may_be_deep and len(text) > DEPTH:
-        _check_depth(text, value)
+        _check_depth(text)
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
 
 
@@ -140,17 +147,28 @@ _encode: Final = _encoder(ascii_only=True)
 _encode_unicode: Final = _encoder(ascii_only=False)
 
 
-def _check_depth(text: str, value: Any) -> None:
+def _check_depth(text: str) -> None:
+    """Raise :class:`TooDeepError` for valid JSON that nests too deeply. This is faster than a walk of its value."""
     # Fast path: most texts have fewer brackets than the limit.
     if text.count("[") + text.count("{") <= DEPTH:
         return
-    level = [value]
-    for _ in range(DEPTH):
-        level = [inner for outer in level for inner in _inside(outer) if type(inner) not in _LEAVES]
-        if not level:
-            return
-    if any(isinstance(inner, (dict, list, tuple)) for inner in level):
-        raise TooDeepError(TOO_DEEP)
+    brackets = _brackets(text)
+    remaining = DEPTH
+    while len(brackets) > 2 * remaining:
+        if not remaining:
+            raise TooDeepError(TOO_DEEP)
+        brackets = brackets.replace(b"[]", b"")  # the innermost level
+        remaining -= 1
+
+
+def _brackets(text: str) -> bytes:
+    """Return the brackets of valid JSON that are outside its strings, with braces as square brackets."""
+    data = text.encode(errors="replace")
+    if b"\\" in data:
+        data = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    data = data.translate(_BRACES_TO_BRACKETS, _NO_STRUCTURE)
+    # Dropping two adjacent quotes leaves each bracket inside or outside a string, and few quotes to split at.
+    return b"".join(data.replace(b'""', b"").split(b'"')[::2])
 
 
 def _inside(value: Any) -> Iterable[Any]:

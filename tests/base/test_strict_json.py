@@ -3,6 +3,7 @@
 import ast
 import json
 import math
+import random
 import sys
 from collections import OrderedDict
 
@@ -10,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._base.strict_json import DEPTH, read_json, write_json
+from orbit_net._base.strict_json import DEPTH, read_json, write_exact_keys, write_json
 from orbit_net._transports.raft.commands import UserCommand, decode_command, encode_command
 from orbit_net._transports.raft.storage.encoding import decode_membership
 from orbit_net.client import ServiceConfig
@@ -90,6 +91,34 @@ def test_json_at_the_depth_limit_parses_from_a_deep_call_stack():
 def test_brackets_in_strings_and_siblings_do_not_count_as_json_depth():
     for value in (["[{" * 1_000], [[] for _ in range(1_000)], [{"a": []}] * 1_000, "[" * 1_000):
         assert read_json(write_json(value)) == value
+
+
+def test_depth_of_a_text_is_that_of_its_value_whatever_its_strings_contain():
+    generator = random.Random(1)
+
+    def noise():
+        return "".join(
+            generator.choices(['"', "\\", "[", "]", "{", "}", "é", "\ud800", "\n"], k=generator.randrange(4))
+        )
+
+    for depth in [*range(DEPTH - 2, DEPTH + 3)] * 20:
+        value = []
+        for _ in range(depth - 1):
+            value = generator.choice([[value], [noise(), [], value, noise()], {noise() + "k": value, noise(): noise()}])
+        for text in (json.dumps(value), json.dumps(value, ensure_ascii=False, indent=0)):
+            if depth <= DEPTH:
+                assert read_json(text) == value
+            else:
+                with pytest.raises(ValueError, match="more than 127 levels"):
+                    read_json(text)
+
+
+@pytest.mark.parametrize("key", [0, 7, -12, 1.5, -0.0, 1e300, 1e-7, True, False, None])
+def test_exact_json_rejects_each_key_that_is_no_string_and_accepts_its_text(key):
+    with pytest.raises(TypeError, match="would be read back as a str"):
+        write_exact_keys([{"a": {key: 1}}])
+    value = [{"a": {json.dumps(key): 1}}]
+    assert read_json(write_exact_keys(value)) == value
 
 
 @pytest.mark.parametrize(

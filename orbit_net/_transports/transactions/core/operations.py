@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.contracts import completed, is_written
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
-from orbit_net._base.strict_json import read_json, read_own_json, write_json
+from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._transports.transactions.core.records import REMOVED
 from orbit_net.errors import InvocationFailed
 
@@ -44,9 +44,9 @@ def text_after(
     Raises :class:`InvocationFailed` for a state that JSON would change, and for one that has become None, which is what
     a forgotten ``return`` does.
     """
-    state = read_json(text)
+    state = read_own_json(text)
     for operation in operations:
-        given = read_json(initial_text(behaviour, actor)) if state is REMOVE else state
+        given = read_own_json(initial_text(behaviour, actor)) if state is REMOVE else state
         state = completed("apply()", behaviour.apply(given, operation))
         if state is not None:
             continue

@@ -61,7 +61,7 @@ def encode_record(record: AnyRecord) -> bytes:
         return write_json(["removing-1", *_fields(record)[:-1]]).encode()
     if type(record) is Kept and record.state == REMOVED:
         return write_json(["removed-1", *_fields(record)[:-1]]).encode()
-    return write_json([type(record).__name__.lower(), *_fields(record)]).encode()
+    return write_json([type(record).__name__.lower(), *_fields(record)], may_be_deep=False).encode()
 
 
 def _fields(record: AnyRecord) -> tuple[Any, ...]:
