@@ -65,16 +65,23 @@ class Bank:
 
     def __init__(self, folder):
         self._folder = folder
-        self.front, self.back, self._unused = free_ports(3)
+        self.front, self.back, self._own = free_ports(3)
 
     def node(self, name, node_id, security):
         hosts = NodeCapabilities(("Account",))
-        nodes = [NodeInfo(A, "127.0.0.1", self._unused), NodeInfo(B, "localhost", self.front, hosts)]
+        nodes = [NodeInfo(A, "localhost", self._own), NodeInfo(B, "localhost", self.front, hosts)]
         options = {"directory": self._folder / name, "security": security}
         node = TransactionNode(node_id, StaticNodeResolver(nodes), **memory_logs(**options))
         if node_id == B:
             node.register("Account", Account())
         return node
+
+    @asynccontextmanager
+    async def coordinator(self, site):
+        """Run ``a``. It serves too, because a host with a new folder first asks every listed node."""
+        security = secured(site)
+        async with self.node("a", A, security) as a, serving(security, a.service, self._own, site.for_server()):
+            yield a
 
 
 async def pay(node, amount):
@@ -91,7 +98,7 @@ async def test_only_the_node_with_the_secret_commits(kind, has_tls, site, tmp_pa
         bank.node("b", B, security) as b,
         serving(security, b.service, bank.back, site.for_server() if has_tls else None),
         running_proxy(kind, site, f"127.0.0.1:{bank.back}", port=bank.front, edits=edits) as proxy,
-        bank.node("a", A, secured(site)) as a,
+        bank.coordinator(site) as a,
         bank.node("outsider", A, ClusterSecurity(tls=site.for_client(), identify=lambda _: B)) as outsider,
     ):
         for _ in range(2):
@@ -107,7 +114,7 @@ async def test_only_the_node_with_the_secret_commits(kind, has_tls, site, tmp_pa
 async def test_node_commits_again_after_the_server_behind_the_proxy_has_restarted(kind, site, tmp_path):
     bank = Bank(tmp_path)
     async with AsyncExitStack() as stack:
-        a = await stack.enter_async_context(bank.node("a", A, secured(site)))
+        a = await stack.enter_async_context(bank.coordinator(site))
         for balance in (99, 98):
             security = secured(site)
             async with bank.node("b", B, security) as b, serving(security, b.service, bank.back):
