@@ -11,7 +11,7 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import stopwatch
 from orbit_net._transports.raft.commands import decode_command
-from orbit_net._transports.raft.key_value import client as keyvalue
+from orbit_net._transports.raft.key_value import store as store_module
 from orbit_net.errors import EncodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.raft import KeyValueStore, RaftConsensus, ReplicatedKeyValue, UserCommand
@@ -144,6 +144,30 @@ async def test_stored_comparison_is_replayed_as_it_was_first_applied(stored, wri
     assert store.apply(1, decode_command(stored)) is writes
 
 
+class Subclass(KeyValueStore):
+    """Its values are copied by a walk, since they may be of any type."""
+
+
+@pytest.mark.parametrize("kind", [KeyValueStore, Subclass])
+async def test_value_that_is_read_is_an_exact_copy_that_shares_no_container_with_the_store(kind):
+    value = {"rows": [{"tags": [], "n": n} for n in (0, -0.0, True, None, 1 << 80, 1e300, "\ud800é\0", "")], "": [[{}]]}
+    async with node_with(kind()) as node:
+        values = ReplicatedKeyValue(node)
+        await values.put("k", value)
+        for _ in range(2):
+            for copy in (await values.get("k"), (await values.get("k", prefix=True))["k"]):
+                assert repr(copy) == repr(value)
+                copy["rows"][0]["tags"].append("edited")
+                copy[""][0][0]["edited"] = True
+
+
+async def test_value_of_a_subclass_keeps_the_types_that_json_lacks():
+    store = Subclass()
+    async with node_with(store) as node:
+        store.values["k"] = [bytearray(b"x"), {1}]
+        assert repr(await ReplicatedKeyValue(node).get("k")) == "[bytearray(b'x'), {1}]"
+
+
 @dataclass
 class Catalogue(ReplicatedKeyValue):
     """Unhashable, like any dataclass that compares its fields."""
@@ -157,7 +181,7 @@ class Catalogue(ReplicatedKeyValue):
 
 async def test_slow_copies_for_many_readers_let_other_tasks_run_between_them(monkeypatch):
     readers, copies, seen = 50, 0, set()
-    detached, now = keyvalue.detached, stopwatch.now
+    detached, now = store_module.detached_json, stopwatch.now
 
     def slowly(value):
         nonlocal copies
@@ -169,10 +193,10 @@ async def test_slow_copies_for_many_readers_let_other_tasks_run_between_them(mon
 
     store = KeyValueStore()
     async with node_with(store) as node:
+        monkeypatch.setattr(store_module, "detached_json", slowly)
         catalogue = Catalogue(node, store)
         await catalogue.put("prices", {"tea": [3]})
         with monkeypatch.context() as patch:
-            patch.setattr(keyvalue, "detached", slowly)
             patch.setattr(stopwatch, "now", lambda: now() + 0.05 * copies)
             async with anyio.create_task_group() as tasks:
                 for _ in range(readers):

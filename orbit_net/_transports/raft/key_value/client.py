@@ -13,9 +13,9 @@ from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
 from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import peek
-from orbit_net._transports.raft.key_value.json_values import CONTAINERS, detached
+from orbit_net._transports.raft.key_value.json_values import CONTAINERS
 from orbit_net._transports.raft.key_value.lock import hold_lock
-from orbit_net._transports.raft.key_value.store import KeyValueStore, NoInteger
+from orbit_net._transports.raft.key_value.store import KeyValueStore, NoInteger, copier_for
 from orbit_net._transports.raft.key_value.view import StoreView
 from orbit_net._transports.raft.key_value.watch import Watch
 from orbit_net._transports.raft.state_machine import NoStateMachine
@@ -59,6 +59,7 @@ class ReplicatedKeyValue:
         elif type(machine) is KeyValueStore and store is not machine:
             raise ConfigurationError(_OTHER_STORE % consensus.node_id)
         self._store = store
+        self._copy = copier_for(machine)
         self._lacks_machine = isinstance(machine, NoStateMachine)
         # Only a write shows whether another state machine wraps the store.
         self._is_unproven = machine is not store
@@ -76,7 +77,7 @@ class ReplicatedKeyValue:
     async def delete(self, key: str) -> Any:
         """Delete a key and return its previous value."""
         _check_key(key)
-        return detached((await self._propose({"Delete": {"key": key}})).result)  # a snapshot may still have it
+        return self._copy((await self._propose({"Delete": {"key": key}})).result)  # a snapshot may still have it
 
     async def compare_and_set(self, key: str, expected: Any, value: Any) -> bool:
         """Set a value if the current one equals ``expected`` (None for absent), and return whether it did.
@@ -139,7 +140,7 @@ class ReplicatedKeyValue:
         if queue.is_full(LARGE):
             await queue.wait(ReplicatedKeyValue, LARGE)  # one source for all, since a subclass may be unhashable
             value = peek(self._store.values, key)  # a subclass of the store may change a value in place
-        return detached(value)
+        return self._copy(value)
 
     def watch(self, key: str, *, prefix: bool = False) -> AsyncGenerator[tuple[str, Any], None]:
         """Return an async iterator of ``(key, value)``: first the current values, and then each change.

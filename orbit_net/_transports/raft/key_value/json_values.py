@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import marshal
 from collections import Counter, OrderedDict, defaultdict, deque
 from typing import Any, Final
 
@@ -32,6 +33,19 @@ def detached(value: Any) -> Any:
                         copies.append(copy)
                 container[key] = copy
     return holder[0]
+
+
+def detached_json(value: Any) -> Any:
+    """Return :func:`detached` of a value that was parsed from JSON, in less than half the time.
+
+    It is not for other values: ``marshal`` turns any object with a buffer into bytes.
+    """
+    if type(value) not in CONTAINERS:
+        return value
+    try:
+        return marshal.loads(marshal.dumps(value))
+    except ValueError:  # a subclass of dict or str, from the store's initial values
+        return detached(value)
 
 
 def is_same_json(one: Any, other: Any) -> bool:

@@ -26,7 +26,6 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.validation import invalid_argument
-from orbit_net._transports.raft.key_value.json_values import detached
 from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
 from orbit_net.errors import ConfigurationError, OrbitError
 
@@ -122,7 +121,7 @@ class _Lease:
         return {"lock": self._id, "ttl": self._ttl, "write": self._writes}
 
     def _stored(self) -> Any:
-        return detached(self._view.value(self._name))
+        return self._view.copy(self._view.value(self._name))
 
     def _is_own(self, stored: Any) -> bool:
         return isinstance(stored, dict) and stored.get("lock") == self._id

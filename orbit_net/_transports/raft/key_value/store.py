@@ -11,13 +11,13 @@ from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
 from orbit_net._transports.raft.commands import UserCommand
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, peek
-from orbit_net._transports.raft.key_value.json_values import is_same_json
+from orbit_net._transports.raft.key_value.json_values import detached, detached_json, is_same_json
 from orbit_net._transports.raft.state_machine import is_incremental
 from orbit_net.errors import EncodeError
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from orbit_net._transports.raft.commands import RaftCommand
 
@@ -122,6 +122,11 @@ class KeyValueStore:
         while old:
             del old[-_AT_ONCE:]  # freeing a gigabyte in one step blocks for a third of a second
             yield
+
+
+def copier_for(state_machine: object) -> Callable[[Any], Any]:
+    """Return the function that copies a stored value. Only a plain store is known to hold nothing but JSON."""
+    return detached_json if type(state_machine) is KeyValueStore else detached
 
 
 def _frozen(values: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -22,8 +22,8 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, frozen_value, peek
-from orbit_net._transports.raft.key_value.json_values import detached
 from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys
+from orbit_net._transports.raft.key_value.store import copier_for
 from orbit_net._transports.raft.state_machine import companion_of_apply
 
 if TYPE_CHECKING:
@@ -75,6 +75,8 @@ class StoreView:
         is_built_in = node.state_machine is store and companion_of_apply(store, "_check_known") is not None
         self.changes_in_place = not is_built_in
         """Whether a command may change a value without replacing it."""
+        self.copy = copier_for(node.state_machine)
+        """Returns a copy of a stored value, which its receiver may change."""
         self._recording: CopyOnWriteDict[str, Any] | None = None
         self._touched: dict[Any, None] = {}
         self._applied = 0
@@ -204,28 +206,27 @@ class StoreView:
         """Return copies of the values of all keys with ``prefix``, as they were at one moment."""
         keys = await self.keys(prefix)
         if self._recording is not None:
-            return await _copies(keys, partial(frozen_value, self._recording.freeze()))
+            return await self._copies(keys, partial(frozen_value, self._recording.freeze()))
         # A plain dict cannot be frozen. Comparing is far quicker than copying, so one step corrects earlier copies.
         copies: dict[str, Any] = {}
         if len(keys) > _STEP:
-            copies = await _copies(keys, self.value)
+            copies = await self._copies(keys, self.value)
             keys = await self.keys(prefix)
         values, found = self.store.values, {}
         for key in keys:
             if (value := values[key]) is not None:
-                found[key] = copy if (copy := copies.get(key)) == value else detached(value)
+                found[key] = copy if (copy := copies.get(key)) == value else self.copy(value)
         return found
 
-
-async def _copies(keys: list[str], value_of: Callable[[str], Any]) -> dict[str, Any]:
-    pace = Pace()
-    found = {}
-    for key in keys:
-        if pace.is_due():
-            await pace.pause()
-        if (value := value_of(key)) is not None:
-            found[key] = detached(value)
-    return found
+    async def _copies(self, keys: list[str], value_of: Callable[[str], Any]) -> dict[str, Any]:
+        pace = Pace()
+        found = {}
+        for key in keys:
+            if pace.is_due():
+                await pace.pause()
+            if (value := value_of(key)) is not None:
+                found[key] = self.copy(value)
+        return found
 
 
 def _end_of(prefix: str) -> str | None:

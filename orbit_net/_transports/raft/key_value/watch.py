@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._transports.raft.key_value.json_values import detached, is_same_json
+from orbit_net._transports.raft.key_value.json_values import is_same_json
 from orbit_net._transports.raft.key_value.view import Pace
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped
 
@@ -122,8 +122,8 @@ class Watch(AsyncGenerator[tuple[str, Any], None]):
         if value is None:
             del self._yielded[key]
         else:
-            self._yielded[key] = detached(value) if self._view.changes_in_place else value
-        return key, detached(value)
+            self._yielded[key] = self._view.copy(value) if self._view.changes_in_place else value
+        return key, self._view.copy(value)
 
     async def athrow(self, error: Any, /, *_: Any) -> NoReturn:
         """End the watch, and raise ``error``. ``aclose()`` calls this."""
