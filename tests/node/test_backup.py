@@ -104,6 +104,28 @@ async def test_group_without_hosts_needs_only_a_majority_and_lock_tokens_rise(cl
             assert later > earlier
 
 
+async def test_lock_tokens_rise_through_restores_of_the_same_backup_and_of_an_older_one(cli, restore, tmp_path):
+    tokens = []
+
+    async def take_locks():
+        for name in "abca":
+            async with ReplicatedKeyValue(nodes.nodes[name].raft).lock("job") as token:
+                tokens.append(token)
+
+    async with bank(tmp_path, machine=KeyValueStore) as nodes:
+        await cli("backup", nodes.peers["a"], f"{tmp_path}/first")
+        await take_locks()
+        for number, file in enumerate(("first", "first", "later", "first")):
+            shutil.copy(tmp_path / file, tmp_path / "backup")
+            await lose_and_restore(nodes, restore, *"abc")
+            await nodes.start(*"abc")
+            await take_locks()
+            if not number:
+                await cli("backup", nodes.peers["a"], f"{tmp_path}/later")
+    assert tokens == sorted(set(tokens))
+    assert tokens[-1] < 2**53  # exact as a number of JSON
+
+
 @pytest.mark.parametrize("key", [None, "order"])
 async def test_node_without_peers_is_restored_with_its_keys(cli, restore, tmp_path, key):
     async with bank(tmp_path, "a") as nodes:

@@ -89,6 +89,13 @@ class SystemClient:
         outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
         return outcome
 
+    async def write_once(self, row: str, text: str, timeout: float) -> str:
+        """Write a row of the table unless it exists, and return its text."""
+        await self._enable(anyio.current_time() + timeout)
+        request = encode(new_id(), "once", None, (row, text))
+        outcome: Outcome = (await self._node.propose_encoded(request, timeout)).result
+        return str(outcome.result)
+
     async def read_index(self, timeout: float) -> None:
         """Wait until this member has applied everything that was committed before the call."""
         await self._node.read_index(timeout=timeout)

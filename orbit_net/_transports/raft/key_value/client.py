@@ -170,7 +170,7 @@ class ReplicatedKeyValue:
                 is cancelled first, before another holder can enter.
             ConfigurationError: The key has a value that is no lock, or this task holds the lock already.
             RaftError: The node has stopped during the wait. Without ``RaftConfig(forward=True)``, also if it is not
-                the leader.
+                the leader. In a group that was restored from a backup, also if a member has a release before 0.13.
         """
         self._check_machine()
         _check_key(name, "lock")

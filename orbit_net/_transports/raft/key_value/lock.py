@@ -5,8 +5,8 @@ renews the record, and deletes it at the end. A waiter watches the key, and repl
 unchanged for ``ttl``.
 
 No two blocks overlap, because both sides measure the same ``ttl`` on their own clocks: the holder from before it sent a
-record, and a waiter from after its node has applied that record. The fencing token is the log index of the write that
-took the lock, so it rises although the key is deleted.
+record, and a waiter from after its node has applied that record. The fencing token follows from the log index of the
+write that took the lock, so it rises although the key is deleted.
 
 The waiters of one node queue in memory, and only the first contends. So a release causes at most one write per node.
 """
@@ -26,6 +26,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.validation import invalid_argument
+from orbit_net._transports.raft.key_value.tokens import token_for
 from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
 from orbit_net.errors import ConfigurationError, OrbitError
 
@@ -147,7 +148,7 @@ class _Lease:
     async def acquire(self) -> int:
         """Wait for the lock, and return its token."""
         for _ in range(_LATE_ATTEMPTS):
-            token = await self._take()
+            token = await self._token_for(await self._take())
             if anyio.current_time() < self._confirmed_at + _LATE * self._ttl:
                 return token
         raise TimeoutError(
@@ -162,11 +163,21 @@ class _Lease:
                     await self._refuse_other_value()
                 elif anyio.current_time() < (expiry := self._expiry_of(stored)):
                     await self._wait_for_change(expiry)
-                elif (token := await self._write(stored)) is not None:
+                elif (index := await self._write(stored)) is not None:
                     self._sightings.pop(self._name, None)
-                    return token
+                    return index
             except TRANSIENT as error:
                 await pause_or_raise(self._view.node, error)
+
+    async def _token_for(self, index: int) -> int:
+        node = self._view.node
+        while True:
+            try:
+                return await token_for(node, index)
+            except TRANSIENT as error:
+                if not node.system.is_enabled and node.get_leader() is not None:
+                    raise  # it names the member that lacks system entries, for which no wait helps
+                await pause_or_raise(node, error)
 
     async def _refuse_other_value(self) -> None:
         await self._view.node.read_index()  # this node's value may be outdated

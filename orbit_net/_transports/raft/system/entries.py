@@ -9,7 +9,8 @@ request  fields        entry
 enable                 ``enable``
 request  key, value    ``writes``: whether it has succeeded, the result, the writes and a *stamp*
 command  key, command  ``command``: a stamp, whether an earlier entry may have used the key, and the command
-either                 ``repeat``: the index and the result of the first entry; or ``refusal``: a verdict, a reason
+once     row, text     ``writes``, with the row's text as the result. A row that exists keeps its text
+keyed                  ``repeat``: the index and the result of the first entry; or ``refusal``: a verdict, a reason
 ======== ============= ==========================================================================================
 
 A stamp has a key's name and fingerprint, the leader's time and the key's expiry, both in Unix milliseconds.

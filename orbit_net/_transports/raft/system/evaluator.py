@@ -125,6 +125,8 @@ class Evaluator:
             return _Plan(entry)
         if kind == "command" and key is not None:
             plan = self._plan_command(identity, key, value, index, now)
+        elif kind == "once":
+            plan = self._plan_once(identity, *value)
         else:
             plan = self._plan_writes(identity, key, value, index, now)
         if len(plan.entry) > limit:
@@ -147,6 +149,10 @@ class Evaluator:
     def _plan_command(self, identity: str, key: IdempotencyKey, command: str, index: int, now: int) -> _Plan:
         entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
         return _Plan(entry, {}, key.name, Receipt(key.fingerprint, now + key.ttl, index, ""))
+
+    def _plan_once(self, identity: str, row: str, text: str) -> _Plan:
+        writes = {row: self._read(row) or text}
+        return _Plan(encode(identity, "writes", True, writes[row], writes, None), writes)
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
         if self.execute is None:
