@@ -6,11 +6,12 @@ the till is still in doubt.
 """
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
 from orbit_net.cli import main
-from orbit_net.errors import StateMachineFailed
+from orbit_net.errors import StateMachineFailed, StorageError
 from orbit_net.model import AddressableReference, NodeId
 from orbit_net.raft import (
     Entry,
@@ -71,6 +72,27 @@ async def test_mark_of_replicate_states_is_read(tmp_path):
         shutil.copy(DATA / "replicating-1.json", tmp_path / "a" / "transactions" / "votes" / ".replicating.json")
         await nodes.start("a", hosts={})
         assert await nodes.read("a", ANN) == [95]
+
+
+async def test_mark_of_an_interrupted_restore_is_read(tmp_path):
+    (tmp_path / "a").mkdir()
+    shutil.copy(DATA / "restoring-1.json", tmp_path / "a" / ".restoring.json")
+    async with bank(tmp_path, "a", started=False) as nodes:
+        with pytest.raises(StorageError, match="was interrupted"):
+            await nodes.start("a")
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_restored_group_keeps_the_stored_offset_of_its_lock_tokens():
+    node, storage, start = NodeId("a"), MemoryStorage(), 10**12
+    members = replace(Membership.of([str(node)]), cluster=77)
+    entry = Entry(1, start + 1, (DATA / "token-offset-1.txt").read_bytes())
+    storage.persist(HardState(1), Snapshot(start, 1, members, b"{}"), [entry])
+    async with RaftConsensus(node, [node], state_machine=KeyValueStore(), storage=storage) as raft:
+        await raft.start(MessageTransport(None, node))
+        await raft.wait_leader()
+        async with ReplicatedKeyValue(raft).lock("job") as token:
+            assert token == 1_799_000_000_000_000 + raft.status().last_index
 
 
 @pytest.mark.parametrize(
