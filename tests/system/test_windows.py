@@ -347,7 +347,7 @@ def test_backslashes_in_a_double_quoted_toml_path_are_reported_with_the_remedy(p
 @only_windows
 @on_proactor
 async def test_calls_work_on_a_proactor_loop_without_its_private_names(monkeypatch):
-    for module in ("server.acceptor", "transport.connector", "transport.socket_stream"):
+    for module in ("server.acceptor", "transport.sockets.connector", "transport.sockets.socket_stream"):
         monkeypatch.setattr(f"orbit_net._rpc.{module}.running_proactor", lambda: None)
     with anyio.fail_after(HANG):
         async with running() as (_, _, stub):
