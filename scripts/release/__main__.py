@@ -13,6 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DIST = ROOT / "dist"
+VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 
 TRIAL = """
 import anyio
@@ -53,9 +54,9 @@ def main() -> int:
 
 
 def interpreters() -> list[tuple[str, str]]:
-    """Return the versions of CPython that are here, and where."""
-    found = subprocess.run(["sh", "scripts/pythons.sh", "all"], cwd=ROOT, capture_output=True, text=True, check=True)
-    return [(version, path) for version, path in map(str.split, found.stdout.splitlines())]
+    """Return each supported version of CPython, and its path. A missing one is installed into .tools."""
+    find = ["sh", "scripts/find_python.sh"]
+    return [(version, subprocess.check_output([*find, version], cwd=ROOT, text=True)) for version in VERSIONS]
 
 
 def try_out(interpreter: str, package: Path, folder: Path) -> Path:
