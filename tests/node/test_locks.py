@@ -1,13 +1,15 @@
 """A lock and a watch on embedded nodes whose connections are cut."""
 
+import shutil
 from contextlib import AsyncExitStack, suppress
 from itertools import permutations
 
 import anyio
 import pytest
 
-from orbit_net.raft import ReplicatedKeyValue
+from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
 from support.embedded_nodes import member, peers_named
+from support.replicated_nodes import bank
 from support.settle import until
 from support.tcp_link import TcpLink, tcp_link
 
@@ -63,3 +65,19 @@ async def test_no_two_holders_overlap_and_tokens_rise_when_each_holder_is_cut_of
     tokens = [token for _, token in turns]
     assert len(tokens) >= 3
     assert tokens == sorted(set(tokens))
+
+
+@pytest.mark.parametrize("lost", ["ab", "abc"])
+async def test_tokens_rise_after_the_loss_of_the_disks_that_had_them(tmp_path, lost):
+    async def take():
+        async with ReplicatedKeyValue(nodes.nodes["a"].raft).lock("job") as token:
+            return token
+
+    async with bank(tmp_path, machine=KeyValueStore) as nodes:
+        await nodes.stop("c")
+        earlier = [await take() for _ in range(5)]
+        await nodes.stop()
+        for name in lost:
+            shutil.rmtree(tmp_path / name)
+        await nodes.start(*"abc")
+        assert await take() > max(earlier)

@@ -6,7 +6,6 @@ the till is still in doubt.
 """
 
 import shutil
-from dataclasses import replace
 
 import pytest
 
@@ -83,16 +82,15 @@ async def test_mark_of_an_interrupted_restore_is_read(tmp_path):
 
 
 @pytest.mark.usefixtures("virtual_time")
-async def test_restored_group_keeps_the_stored_offset_of_its_lock_tokens():
-    node, storage, start = NodeId("a"), MemoryStorage(), 10**12
-    members = replace(Membership.of([str(node)]), cluster=77)
-    entry = Entry(1, start + 1, (DATA / "token-offset-1.txt").read_bytes())
-    storage.persist(HardState(1), Snapshot(start, 1, members, b"{}"), [entry])
+async def test_lock_tokens_continue_from_a_stored_one_that_is_ahead_of_the_clock():
+    node, storage = NodeId("a"), MemoryStorage()
+    entry = Entry(1, 2, (DATA / "token-entry-1.txt").read_bytes())
+    storage.persist(HardState(1), Snapshot(1, 1, Membership.of([str(node)]), b"{}"), [entry])
     async with RaftConsensus(node, [node], state_machine=KeyValueStore(), storage=storage) as raft:
         await raft.start(MessageTransport(None, node))
         await raft.wait_leader()
         async with ReplicatedKeyValue(raft).lock("job") as token:
-            assert token == 1_799_000_000_000_000 + raft.status().last_index
+            assert token == 9_000_000_000_000_001
 
 
 @pytest.mark.parametrize(

@@ -89,12 +89,12 @@ class SystemClient:
         outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
         return outcome
 
-    async def write_once(self, row: str, text: str, timeout: float) -> str:
-        """Write a row of the table unless it exists, and return its text."""
+    async def next_token(self, timeout: float) -> int:
+        """Return a fencing token that is higher than all earlier ones. Raises like a proposal."""
         await self._enable(anyio.current_time() + timeout)
-        request = encode(new_id(), "once", None, (row, text))
+        request = encode(new_id(), "token", None, None)
         outcome: Outcome = (await self._node.propose_encoded(request, timeout)).result
-        return str(outcome.result)
+        return int(outcome.result)
 
     async def read_index(self, timeout: float) -> None:
         """Wait until this member has applied everything that was committed before the call."""

@@ -100,7 +100,8 @@ async def test_state_is_kept_and_lock_tokens_rise_through_each_forced_cluster(tm
             await eventually(lambda: threshold > 5 or cluster.disks[A].snapshot.index)
             await cluster.stop(A)
             force(cluster, A, tmp_path / str(era))
-    assert tokens[0] < BUMP < tokens[1] < tokens[2]
+            assert node.status().last_index // BUMP == era
+    assert tokens[0] < tokens[1] < tokens[2]
 
 
 async def test_state_machine_that_fails_on_a_carried_entry_does_not_start(tmp_path):

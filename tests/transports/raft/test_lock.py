@@ -6,6 +6,7 @@ from random import Random
 import anyio
 import pytest
 
+from orbit_net._transports.raft.consensus import node_of
 from orbit_net.errors import ConfigurationError, EncodeError, NotLeader, RaftError
 from orbit_net.raft import AppendEntriesRequest, AppendEntriesResponse, KeyValueStore, ReplicatedKeyValue
 from support.checkpoints import at_every_checkpoint
@@ -52,10 +53,22 @@ async def test_100_waiters_enter_at_once_after_each_release_with_a_few_writes_ea
             for number in range(100):
                 tasks.start_soon(job.run, (A, B, C)[number % 3], 0.01)
         assert (len(job.tokens), job.losses) == (100, [])
-        assert leader.status().last_index - first <= 100 * 4  # one attempt of each node, and the release
+        assert leader.status().last_index - first <= 100 * 5  # one attempt of each node, the token, and the release
         assert anyio.current_time() - began < TTL
         await leader.read_index()
         assert "job" not in getattr(cluster.machines[leader.node_id], "store", cluster.machines[leader.node_id]).values
+
+
+async def test_first_lock_waits_for_the_upgrade_of_a_member_and_names_it_once(caplog):
+    async with key_value_group() as cluster, anyio.create_task_group() as tasks:
+        job, evaluator = Job(cluster), node_of(await cluster.leader()).evaluator
+        evaluator.objection = lambda: "c runs an older release"
+        tasks.start_soon(job.run, A)
+        await anyio.sleep(4 * TTL)
+        assert (job.tokens, job.losses, caplog.text.count("c runs an older release")) == ([], [], 1)
+        evaluator.objection = lambda: None
+        await eventually(lambda: job.holder == A, 5)
+        tasks.cancel_scope.cancel()
 
 
 async def test_waiters_write_nothing_while_the_lock_is_held():
@@ -116,7 +129,9 @@ async def test_holders_never_overlap_under_random_partitions_and_lost_messages(s
         job = Job(cluster)
         for node in (A, B, C) * 2:
             tasks.start_soon(work, node)
-        for _ in range(50):
+        for number in range(500):
+            if number >= 50 and len(job.tokens) > 15 and job.losses:  # the elections are not seeded
+                break
             cluster.isolated = set(random.sample([job.holder or A, B, C], random.randrange(2)))
             loss = random.choice([0, 0, 0.5])
             cluster.drops = lambda message, loss=loss: random.random() < loss

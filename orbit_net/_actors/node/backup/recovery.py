@@ -24,7 +24,6 @@ from orbit_net._transports.raft.applying.applier import restoring
 from orbit_net._transports.raft.applying.carried_log import CarriedLog
 from orbit_net._transports.raft.core.log import RaftLog
 from orbit_net._transports.raft.core.messages import Snapshot
-from orbit_net._transports.raft.key_value.tokens import RESTORED
 from orbit_net._transports.raft.snapshots.initial_state import read_initial_state
 from orbit_net._transports.raft.storage.contract import conflict_of
 from orbit_net._transports.raft.system.section import section_of
@@ -47,9 +46,9 @@ if TYPE_CHECKING:
     from orbit_net.raft import RaftCommand, Recovered
 
 
-BUMP: Final = RESTORED
-"""Added to the revision and the log index, which the old cluster may have raised since. It is a constant because all
-restored nodes must compute the same state."""
+BUMP: Final = 10**12
+"""Added to the revision and the log index, which the old cluster may have raised since: three years at 10,000 writes a
+second. It is a constant because all restored nodes must compute the same state."""
 _BATCH: Final = 1_000
 
 

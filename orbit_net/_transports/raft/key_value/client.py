@@ -170,20 +170,20 @@ class ReplicatedKeyValue:
                 is cancelled first, before another holder can enter.
             ConfigurationError: The key has a value that is no lock, or this task holds the lock already.
             RaftError: The node has stopped during the wait. Without ``RaftConfig(forward=True)``, also if it is not
-                the leader. In a group that was restored from a backup, also if a member has a release before 0.13.
+                the leader.
         """
         self._check_machine()
         _check_key(name, "lock")
         return hold_lock(self._view(), self._swap, name, duration("ttl", ttl))
 
-    async def _swap(self, key: str, expected: Any, value: Any) -> int | None:
-        """Compare and set, or for the value None delete. Return the log index if the comparison has succeeded."""
+    async def _swap(self, key: str, expected: Any, value: Any) -> bool:
+        """Compare and set, or for the value None delete. Return whether the comparison has succeeded."""
         command = {"key": key, "expected": expected, "value": value, "compare": "json", "delete": value is None}
         applied = await self._propose({"CompareAndSet": command})
         if not getattr(self._store, "_has_applied", True):
             raise ConfigurationError(_OTHER_STORE % self._raft.node_id)
         self._check_result("use a lock", applied.result, bool)
-        return applied.index if applied.result else None
+        return bool(applied.result)
 
     def _check_result(self, operation: str, result: object, expected: type) -> None:
         if type(result) is not expected:

@@ -1,18 +1,19 @@
-"""The lease behind ``ReplicatedKeyValue.lock``. It needs only ``CompareAndSet``, and no task on the leader.
+"""The lease behind ``ReplicatedKeyValue.lock``. It uses ``CompareAndSet``, and needs no task on the leader.
 
 The lock's key has a record with the holder's random ID, its ``ttl`` and a number that differs in each write. The holder
 renews the record, and deletes it at the end. A waiter watches the key, and replaces a record that its node has seen
 unchanged for ``ttl``.
 
 No two blocks overlap, because both sides measure the same ``ttl`` on their own clocks: the holder from before it sent a
-record, and a waiter from after its node has applied that record. The fencing token follows from the log index of the
-write that took the lock, so it rises although the key is deleted.
+record, and a waiter from after its node has applied that record. A holder draws its fencing token from the group's
+counter while it has the lease, and so before any later holder does.
 
 The waiters of one node queue in memory, and only the first contends. So a release causes at most one write per node.
 """
 
 from __future__ import annotations
 
+import logging
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -26,8 +27,8 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.validation import invalid_argument
-from orbit_net._transports.raft.key_value.tokens import token_for
 from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
+from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
@@ -35,7 +36,9 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.raft.key_value.view import StoreView
 
-    Swap: TypeAlias = Callable[[str, Any, Any], Awaitable[int | None]]
+    Swap: TypeAlias = Callable[[str, Any, Any], Awaitable[bool]]
+
+_log: Final = logging.getLogger("orbit_net.raft")
 
 _HELD: Final = 0.9
 """The share of ``ttl`` after which an unrenewed block is cancelled. The rest is for its cleanup and for clock drift."""
@@ -77,7 +80,7 @@ _by_view: Final[WeakKeyDictionary[StoreView, _NodeLocks]] = WeakKeyDictionary()
 
 @asynccontextmanager
 async def hold_lock(view: StoreView, swap: Swap, name: str, ttl: float) -> AsyncGenerator[int]:
-    """Hold a lock during the block, and yield its token. ``swap`` returns the index of a successful comparison."""
+    """Hold a lock during the block, and yield its token. ``swap`` compares and sets."""
     if len(name) > _MAX_NAME:
         raise invalid_argument("name", name, f"a string of at most {_MAX_NAME} characters")
     view.node.running()
@@ -127,17 +130,16 @@ class _Lease:
     def _is_own(self, stored: Any) -> bool:
         return isinstance(stored, dict) and stored.get("lock") == self._id
 
-    async def _write(self, stored: Any) -> int | None:
-        """Replace ``stored`` with a new record of this lease. Return the log index if that has succeeded."""
+    async def _write(self, stored: Any) -> bool:
+        """Replace ``stored`` with a new record of this lease, and return whether that has succeeded."""
         self._writes += 1
         self._needs_release = True
         sent_at = anyio.current_time()
-        index = await self._swap(self._name, stored, self._record())
-        if index is None:
+        if not await self._swap(self._name, stored, self._record()):
             self._needs_release = self._is_own(self._stored())  # an earlier write may have arrived after all
-        else:
-            self._confirmed_at = sent_at
-        return index
+            return False
+        self._confirmed_at = sent_at
+        return True
 
     async def _wait_for_change(self, deadline: float) -> None:
         with anyio.CancelScope(deadline=deadline):
@@ -148,14 +150,15 @@ class _Lease:
     async def acquire(self) -> int:
         """Wait for the lock, and return its token."""
         for _ in range(_LATE_ATTEMPTS):
-            token = await self._token_for(await self._take())
+            await self._take()
+            token = await self._draw_token()
             if anyio.current_time() < self._confirmed_at + _LATE * self._ttl:
                 return token
         raise TimeoutError(
-            f"cannot hold the lock {quoted(self._name)}: a Raft write takes over half of ttl={self._ttl:g}; raise it"
+            f"cannot hold the lock {quoted(self._name)}: two Raft writes take over half of ttl={self._ttl:g}; raise it"
         )
 
-    async def _take(self) -> int:
+    async def _take(self) -> None:
         while True:
             try:
                 stored = self._stored()
@@ -163,20 +166,21 @@ class _Lease:
                     await self._refuse_other_value()
                 elif anyio.current_time() < (expiry := self._expiry_of(stored)):
                     await self._wait_for_change(expiry)
-                elif (index := await self._write(stored)) is not None:
+                elif await self._write(stored):
                     self._sightings.pop(self._name, None)
-                    return index
+                    return
             except TRANSIENT as error:
                 await pause_or_raise(self._view.node, error)
 
-    async def _token_for(self, index: int) -> int:
-        node = self._view.node
+    async def _draw_token(self) -> int:
+        node, has_warned = self._view.node, False
         while True:
             try:
-                return await token_for(node, index)
+                return await SystemClient(node).next_token(node.config.proposal_timeout)
             except TRANSIENT as error:
-                if not node.system.is_enabled and node.get_leader() is not None:
-                    raise  # it names the member that lacks system entries, for which no wait helps
+                if not (node.system.is_enabled or has_warned):  # as during an upgrade, which may need an operator
+                    _log.warning("%s waits for the lock %s: %s", node.node_id, quoted(self._name), error)
+                    has_warned = True
                 await pause_or_raise(node, error)
 
     async def _refuse_other_value(self) -> None:
@@ -252,7 +256,7 @@ class _Lease:
             return
         with anyio.move_on_after(_RELEASE_TIMEOUT, shield=True), suppress(OrbitError):
             # An interrupted write is applied before this one or never. In that case the record is an earlier one.
-            if await self._swap(self._name, self._record(), None) is None and self._is_own(stored := self._stored()):
+            if not await self._swap(self._name, self._record(), None) and self._is_own(stored := self._stored()):
                 await self._swap(self._name, stored, None)
 
 

@@ -9,7 +9,7 @@ request  fields        entry
 enable                 ``enable``
 request  key, value    ``writes``: whether it has succeeded, the result, the writes and a *stamp*
 command  key, command  ``command``: a stamp, whether an earlier entry may have used the key, and the command
-once     row, text     ``writes``, with the row's text as the result. A row that exists keeps its text
+token                  ``writes`` of the row ``token``, with that fencing token as the result
 keyed                  ``repeat``: the index and the result of the first entry; or ``refusal``: a verdict, a reason
 ======== ============= ==========================================================================================
 

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.core.raft import RaftCore
     from orbit_net._transports.raft.system.state import SystemState
 
+_TOKEN_ROW: Final = "token"
 _FULL: Final = (
     f"the Raft group has {MAX_RECEIPTS:,} idempotency keys, or 256 MB of their results, and accepts a new one only "
     "when one has expired: pass a shorter idempotency_ttl"
@@ -125,8 +126,8 @@ class Evaluator:
             return _Plan(entry)
         if kind == "command" and key is not None:
             plan = self._plan_command(identity, key, value, index, now)
-        elif kind == "once":
-            plan = self._plan_once(identity, *value)
+        elif kind == "token":
+            plan = self._plan_token(identity, now)
         else:
             plan = self._plan_writes(identity, key, value, index, now)
         if len(plan.entry) > limit:
@@ -150,9 +151,15 @@ class Evaluator:
         entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
         return _Plan(entry, {}, key.name, Receipt(key.fingerprint, now + key.ttl, index, ""))
 
-    def _plan_once(self, identity: str, row: str, text: str) -> _Plan:
-        writes = {row: self._read(row) or text}
-        return _Plan(encode(identity, "writes", True, writes[row], writes, None), writes)
+    def _plan_token(self, identity: str, now: int) -> _Plan:
+        """Count on from the last token, but at least from the time in microseconds.
+
+        The count protects against a clock that is behind. The clock protects against a count that has gone back, as
+        after lost disks or a restore. Tokens stay close to the clock, since no group commits a million a second.
+        """
+        token = max(int(self._read(_TOKEN_ROW) or 0) + 1, now * 1_000)
+        writes = {_TOKEN_ROW: str(token)}
+        return _Plan(encode(identity, "writes", True, token, writes, None), writes)
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
         if self.execute is None:

@@ -33,6 +33,6 @@ class MemberSupport:
         is_old = lacking[0] in self._supports
         cause = "runs an older release or Orbit-RS: upgrade it" if is_old else "has not reported its release: start it"
         return (
-            "the first use of idempotency keys or replicated participants needs orbit_net 0.13 or newer on every "
-            f"member of the Raft group. {lacking[0]} {cause}, or remove it"
+            "the first use of idempotency keys, locks or replicated participants needs orbit_net 0.13 or newer on "
+            f"every member of the Raft group. {lacking[0]} {cause}, or remove it"
         )
