@@ -174,6 +174,13 @@ class CoreDriver(Generic[Record]):
         if others or effects.news:  # usually there is only the response
             self._follow(replace(effects, after=tuple(others)))
 
+    def persist(self, records: tuple[Any, ...], follow: Callable[[], None]) -> None:
+        """Write records in one batch, and call ``follow`` once they and all earlier ones are durable. Never waits.
+
+        ``follow`` is not called if the log fails or closes.
+        """
+        self._journal.submit(Effects(records=records), follow)
+
     async def sync(self) -> None:
         """Wait until all of the core's records are durable. Raises :class:`StorageError` if the log fails.
 

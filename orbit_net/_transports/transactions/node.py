@@ -161,6 +161,7 @@ class TransactionNode(Openable):
         if shared_log is not None:
             host.is_on_replica = True
             messenger.deliver_in_process(wiring.broadcast_in_process)
+        engine_of(self.coordinator).one_phase.host = host
         self._placement = PlacementCheck(node_id, self._resolver, Inventory(self.participants))
         self._agreement: Agreement | None = None
         lost = lost_ids(replaces)

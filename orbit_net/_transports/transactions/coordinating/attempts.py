@@ -49,6 +49,7 @@ class Attempts:
     def __init__(self, engine: CoordinatorEngine, within: Timeout, vote_timeout: Timeout) -> None:
         limit = _WITHIN if within is None else duration("within", within)
         self._vote_timeout = None if vote_timeout is None else duration("vote_timeout", vote_timeout)
+        self._timeout = self._vote_timeout or engine.config.timeout
         self._engine = engine
         self._random = engine.random
         self._count = 0
@@ -61,13 +62,24 @@ class Attempts:
 
     async def commit(self, operations: Sequence[TransactionOperation]) -> Mapping[AddressableReference, str]:
         """Commit operations, and return what the actors have sent with their votes."""
+        return await self._repeat(partial(self._commit_once, operations))
+
+    async def _commit_once(
+        self, operations: Sequence[TransactionOperation], attempt: Attempt
+    ) -> Mapping[AddressableReference, str]:
+        one_phase = self._engine.one_phase
+        if not (self._count or self._is_for_group) and one_phase.may_apply(operations):
+            attempt.is_committing = True
+            if (states := await one_phase.run(operations, self._timeout)) is not None:
+                return states
+            attempt.is_committing = False
 
         async def add_all(transaction: OpenTransaction) -> OpenTransaction:
             for operation in operations:
                 await self._engine.add_operation(transaction.id, operation)
             return transaction
 
-        return (await self._repeat(partial(self._in_transaction, add_all))).states
+        return (await self._in_transaction(add_all, attempt)).states
 
     async def run(self, function: Callable[[OpenTransaction], Awaitable[T]]) -> T:
         """Run a program's function in a transaction until that commits, and return its last result."""

@@ -305,8 +305,9 @@ class TransactionCoordinator(Openable):
     ) -> dict[AddressableReference, Any]:
         """Return a consistent snapshot of several actors' states.
 
-        Replicated actors alone are read without a write. Otherwise it runs a read-only transaction, which costs as much
-        as one that writes, and retries it after a conflict. Raises like :meth:`commit_transaction`.
+        Replicated actors alone are read without a write, and so are the actors of one host while none is locked.
+        Otherwise it runs a read-only transaction, which costs as much as one that writes, and retries it after a
+        conflict. Raises like :meth:`commit_transaction`.
         """
         wanted: dict[AddressableReference, None] = {}
         for actor in actors:

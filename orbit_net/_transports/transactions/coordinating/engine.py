@@ -24,6 +24,7 @@ from orbit_net._transports.common.feature_settings import TransactionConfig
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
+from orbit_net._transports.transactions.coordinating.one_phase import OnePhase
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
@@ -120,6 +121,9 @@ class CoordinatorEngine(Openable):
         )
         self._dispatcher = Dispatcher(Route(sender), self.driver, self.config)
         self._core.dispatcher = self._dispatcher
+        self.one_phase = OnePhase(self, self._dispatcher.route)
+        self.submitted = 0
+        """The transactions in flight that have bypassed the core."""
         self._has_log = log is not None
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
@@ -205,7 +209,15 @@ class CoordinatorEngine(Openable):
     @property
     def under_way(self) -> int:
         """The number of unfinished transactions."""
-        return len(self._core.transactions)
+        return len(self._core.transactions) + self.submitted
+
+    def make_room(self) -> None:
+        """Raise :class:`TransactionRefused` unless a further transaction may bypass the core."""
+        self._core.make_room(self.submitted)
+
+    def may_bypass_core(self, actors: Iterable[AddressableReference]) -> bool:
+        """Return whether a transaction on actors in text form could begin, and would overtake none of the core's."""
+        return self._has_log and bool(self._core.log_id) and self.serving and not self._core.is_busy(actors)
 
     @property
     def unfinished(self) -> tuple[Transaction, ...]:
@@ -286,6 +298,10 @@ class CoordinatorEngine(Openable):
             now_ms = self._latest_ms = max(self._latest_ms, now_ms)
         uuid = marked_uuid(self._run_id or log_id, self.random, is_for_group=is_for_group)
         return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
+
+    def has_issued(self, identity: TransactionId) -> bool:
+        """Return whether an ID is from :meth:`new_id`. That of a log on disk counts only until the next start."""
+        return is_marked(identity.id, self._run_id or self._core.log_id)
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
         """Add an operation to a transaction."""

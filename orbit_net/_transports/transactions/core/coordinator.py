@@ -88,6 +88,10 @@ class ActorQueues:
                     del self._behind[first]
                     yield first
 
+    def has_any(self, actors: Iterable[AddressableReference]) -> bool:
+        """Return whether a transaction is in the queue of one of the actors."""
+        return not self._queues.keys().isdisjoint(actors)
+
     def __repr__(self) -> str:
         return f"<ActorQueues of {len(self._queues)}, {len(self._behind)} waiting>"
 
@@ -195,6 +199,10 @@ class CoordinatorCore:
         transaction.deadline = transaction.resend = now + self.config.lock_timeout
         self._set_timer(transaction)
         return Effects()
+
+    def is_busy(self, actors: Iterable[AddressableReference]) -> bool:
+        """Return whether an undecided commit involves one of the actors, whose keys are in text form."""
+        return self._queues.has_any(actors)
 
     def _ask(self, transaction: Transaction, now: float) -> Outgoing:
         """Send Prepare for a transaction that is first in all of its queues."""

@@ -71,11 +71,15 @@ class History:
         self._aborted: OrderedDict[Name, _Abort] = OrderedDict()
         self._horizons: dict[tuple[NodeId, int], int] = {}
         self._index = ActorIndex()
+        self.has_manual_commits = False
+        """Whether a transaction without a log ID has committed here."""
 
     def recover(self, applied: Iterable[Name], horizons: Mapping[tuple[NodeId, int], int]) -> None:
         """Load the history from a recovered log."""
         self._horizons = dict(horizons)
+        self.has_manual_commits |= any(not log_id for _, log_id in horizons)
         for name in applied:
+            self.has_manual_commits |= not name[1].log_id
             self._applied.setdefault(name[1].coordinator, OrderedDict())[name] = next(self._order)
             self._index.add(name)
 
@@ -110,6 +114,11 @@ class History:
         aborting = {transaction_id.coordinator for _, transaction_id in self._aborted}
         return {*self._applied, *aborting, *(coordinator for coordinator, _ in self._horizons)}
 
+    def latest_commit(self, coordinator: NodeId) -> TransactionId | None:
+        """Return the transaction of a coordinator that was applied last, or None."""
+        applied = self._applied.get(coordinator)
+        return next(reversed(applied))[1] if applied else None
+
     def actors_of(self, transaction_id: TransactionId) -> list[AddressableReference]:
         """Return the actors on which a transaction has finished."""
         return self._index.find(transaction_id)
@@ -134,6 +143,7 @@ class History:
 
     def apply(self, name: Name) -> tuple[Pruned, ...]:
         """Record a commit, and return the records of any pruning. They may be written lazily."""
+        self.has_manual_commits |= not name[1].log_id
         coordinator = name[1].coordinator
         applied = self._applied.setdefault(coordinator, OrderedDict())
         applied[name] = next(self._order)

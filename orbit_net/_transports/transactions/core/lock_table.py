@@ -154,10 +154,10 @@ class LockTable:
 
     def claim(self, claim: Claim, now: float) -> Place:
         """Request a lock, queueing by number of attempts. On FIRST, the caller must call :meth:`hold`."""
+        if self.is_free(claim):
+            return Place.FIRST
         actor = claim.name[0]
         queue = self._queues.get(actor, [])
-        if not queue and self._fits(claim):
-            return Place.FIRST
         if len(queue) >= self._longest or len(self._waiting) >= _MAX_WAITING:
             return Place.REFUSED
         place = len(queue)
@@ -168,6 +168,10 @@ class LockTable:
         self._waiting[claim.name] = claim
         self._since.setdefault(actor, now)
         return Place.WAITING
+
+    def is_free(self, claim: Claim) -> bool:
+        """Return whether a lock request would be granted immediately."""
+        return claim.name[0] not in self._queues and self._fits(claim)
 
     def _fits(self, claim: Claim) -> bool:
         holders = self._holders.get(claim.name[0])

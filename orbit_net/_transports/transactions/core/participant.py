@@ -15,7 +15,7 @@ state.
 from __future__ import annotations
 
 import heapq
-from collections import Counter
+from collections import Counter, deque
 from enum import Enum
 from itertools import count
 from math import inf
@@ -47,11 +47,12 @@ from orbit_net._transports.transactions.core.records import (
     store_state,
 )
 from orbit_net._transports.transactions.core.refusals import OwnRefusal, no_vote
+from orbit_net._transports.transactions.core.texts import sendable
 from orbit_net._transports.transactions.transaction_id import SHARED_QUERY_INTERVAL, as_text, is_manual, is_shared
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from orbit_net._transports.common.feature_settings import ParticipantConfig
     from orbit_net._transports.transactions.behaviour import Behaviour
@@ -158,6 +159,8 @@ class ParticipantCore:
         self.behaviours = behaviours
         self._logic = Behaviours(behaviours, failed or _only_exceptions, max_state=message_size * _STATE_SHARE)
         self._states: dict[AddressableReference, str] = {}
+        self._replaced: dict[AddressableReference, deque[str | None]] = {}
+        """The states before each one-phase commit that is not yet durable, oldest first."""
         self._votes: dict[Name, str | None] = {}
         self._digests: BoundedDict[Name, Counter[int]] = BoundedDict(_DIGESTS)
         self._locks = LockTable(config)
@@ -202,11 +205,12 @@ class ParticipantCore:
         return self._locks.holder(actor) is not None
 
     def state(self, actor: AddressableReference) -> Any:
-        """Return a copy of an actor's committed state."""
-        return read_json(self.text(actor))
+        """Return a copy of an actor's committed state, without the one-phase commits that a crash could undo."""
+        replaced = self._replaced.get(as_text(actor))
+        return read_json(self.text(actor) if replaced is None else self._logic.text(as_text(actor), replaced[0]))
 
     def text(self, actor: AddressableReference) -> str:
-        """Return an actor's committed state as JSON text."""
+        """Return an actor's committed state as JSON text. Reveal it only after all earlier records are durable."""
         actor = as_text(actor)
         return self._logic.text(actor, self._states.get(actor))
 
@@ -259,6 +263,53 @@ class ParticipantCore:
         pruned = self._history.merge(stored.applied, stored.horizons)
         kept = (Kept(*each) for each in stored.states.items())
         return Effects(records=(*pruned, *kept, *(Known(*name) for name in stored.applied)))
+
+    # --- one phase -------------------------------------------------------------------------------
+
+    def could_vote(self, actor: AddressableReference, transaction_id: TransactionId, *, shared: bool) -> bool:
+        """Return whether a new transaction would be admitted to an actor, and get its lock immediately."""
+        if not self._locks.is_free(Claim((actor, transaction_id), (), shared, inf)):
+            return False
+        try:
+            if self._admit is not None:
+                self._admit(actor, transaction_id)
+        except TransactionRefused:
+            return False
+        return True
+
+    def commit_in_one_phase(
+        self, operations: Mapping[AddressableReference, Sequence[TransactionOperation]]
+    ) -> tuple[dict[AddressableReference, TransactionVote], tuple[Kept, ...]]:
+        """Vote on the operations of actors that :meth:`could_vote`, and apply them if all votes are yes.
+
+        Returns the votes, and the records of the new states. Write those atomically, then call :meth:`confirm`.
+        """
+        votes, records = {}, []
+        is_refused = False
+        for actor, own in operations.items():
+            try:
+                before, after = self._logic.attempt(actor, self._states.get(actor), own)
+            except TransactionRefused as error:
+                is_refused, is_own = True, isinstance(error, OwnRefusal)
+                votes[actor] = no_vote(sendable(str(error)), retryable=error.retryable, is_refusal=is_own)
+                continue
+            votes[actor] = TransactionVote.yes(before if asks_for_state(own) else None)
+            if after is not None:
+                records.append(Kept(actor, after))
+        if is_refused:
+            return votes, ()
+        for record in records:
+            self._replaced.setdefault(record.actor, deque()).append(self._states.get(record.actor))
+            store_state(self._states, record.actor, record.state)
+        return votes, tuple(records)
+
+    def confirm(self, records: Iterable[Kept]) -> None:
+        """Note that the records of the oldest unconfirmed :meth:`commit_in_one_phase` are durable."""
+        for record in records:
+            replaced = self._replaced[record.actor]
+            replaced.popleft()
+            if not replaced:
+                del self._replaced[record.actor]
 
     # --- requests --------------------------------------------------------------------------------
 

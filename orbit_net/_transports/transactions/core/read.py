@@ -33,6 +33,11 @@ def asks_for_state(operations: Iterable[TransactionOperation]) -> bool:
     return any(is_read(operation) and operation.operation_data is None for operation in operations)
 
 
+def is_snapshot(operations: Iterable[TransactionOperation]) -> bool:
+    """Return whether every operation only asks for its actor's state."""
+    return all(is_read(operation) and operation.operation_data is None for operation in operations)
+
+
 class StaleRead(TransactionRefused):
     """An actor's state has changed since the transaction read it."""
 

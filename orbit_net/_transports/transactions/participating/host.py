@@ -33,6 +33,7 @@ from orbit_net._transports.transactions.core.messages import (
     Vote,
 )
 from orbit_net._transports.transactions.core.participant import ParticipantCore
+from orbit_net._transports.transactions.core.read import is_read
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
 from orbit_net._transports.transactions.participating.log_query import OTHER_LOG, records_other_log
@@ -52,11 +53,11 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from orbit_net._transports.transactions.behaviour import Behaviour
     from orbit_net._transports.transactions.core.effects import Effects, Outgoing
-    from orbit_net._transports.transactions.core.messages import TransactionMessage, TransactionOperation
+    from orbit_net._transports.transactions.core.messages import Read, TransactionMessage, TransactionOperation
     from orbit_net._transports.transactions.core.records import Stored, Voted, VoteRecord
     from orbit_net._transports.transactions.storage.log import VoteLog
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -361,6 +362,58 @@ class ParticipantHost(Openable):
             effects = self._release(self.core.abort, actor, identity, order.reason, now)
         self.driver.reply(effects, answer)
         return reply
+
+    def _could_vote(self, actor: AddressableReference, transaction_id: TransactionId, *, shared: bool) -> bool:
+        """Return whether an actor in text form would vote on a new transaction now, without a wait or a query."""
+        if actor.addressable_type not in self._behaviours or self.needs_queries(actor, transaction_id):
+            return False
+        return self.core.could_vote(actor, transaction_id, shared=shared)
+
+    def snapshot(
+        self, actors: Sequence[AddressableReference], read: Read, take: Callable[[list[str] | None], None]
+    ) -> None:
+        """Call ``take`` with the actors' states of this instant, once they are durable. Never waits.
+
+        It gets None if that needs a transaction, which then waits for the obstacle or reports it.
+        """
+        if not all(self._could_vote(actor, read.transaction_id, shared=True) for actor in actors):
+            take(None)
+            return
+        try:
+            states = [self.core.text(actor) for actor in actors]
+        except BaseException as error:  # noqa: BLE001 - a behaviour's initial() may raise anything
+            reraise_fatal(error)
+            take(None)
+            return
+        reply = self._calls.add(lambda answer: take(None if answer is None else states))
+        self.driver.persist((), partial(reply.tell, read))
+
+    def latest_own_commit(self) -> TransactionId | None:
+        """Return the last two-phase commit of this node's ID that these participants have applied, or None."""
+        return self.core.history.latest_commit(self.node_id)
+
+    def commit_in_one_phase(
+        self, transaction_id: TransactionId, operations: Mapping[AddressableReference, Sequence[TransactionOperation]]
+    ) -> Mapping[AddressableReference, TransactionVote] | None:
+        """Return each actor's vote, and commit if all are yes. Reveal the outcome only after ``driver.sync()``.
+
+        Returns None, without running a behaviour, if the transaction needs two phases.
+        """
+        # A program's own log need not accept the records, nor write a batch atomically.
+        if not self.driver.serving or type(self.log) not in (DiskVoteLog, MemoryVoteLog):
+            return None
+        if self.admission is not None and not self.admission.verified:
+            return None
+        if self.core.history.has_manual_commits:
+            return None  # the placement check then needs the history, to find the states that a coordinator has written
+        for actor, own in operations.items():
+            if not self._could_vote(actor, transaction_id, shared=all(map(is_read, own))):
+                return None
+        # As with a Prepare, the behaviours do not see the caller's context variables.
+        votes, records = self.driver.tasks.context.copy().run(self.core.commit_in_one_phase, operations)
+        if records:
+            self.driver.persist(records, partial(self.core.confirm, records))
+        return votes
 
     def _release(self, decide: Callable[..., Effects[VoteRecord]], *args: Any) -> Effects[VoteRecord]:
         """Apply a decision outside the current call, because it runs the operations that have waited for the lock."""

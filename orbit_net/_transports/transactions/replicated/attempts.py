@@ -11,7 +11,7 @@ from orbit_net._transports.common.idempotency import key_for
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator
-from orbit_net._transports.transactions.core.read import is_read
+from orbit_net._transports.transactions.core.read import is_snapshot
 from orbit_net._transports.transactions.core.transaction import check_operations
 from orbit_net._transports.transactions.replicated.actors import unavailable
 from orbit_net._transports.transactions.replicated.engine import GroupEngine, in_doubt
@@ -66,7 +66,6 @@ class GroupAttempts(Attempts):
     ) -> None:
         super().__init__(engine, within, vote_timeout)
         self._actors = engine.actors
-        self._timeout = self._vote_timeout or engine.config.timeout
         self._name, self._ttl = name, ttl
         self._doubt: TransactionInDoubt | None = None
         """Set while an attempt may yet commit."""
@@ -80,7 +79,7 @@ class GroupAttempts(Attempts):
         is_one_entry = 0 < replicated == len(operations)
         if self._name is not None:
             self._key = key_for("transact", self._name, _described(operations), self._ttl)
-        elif is_one_entry and all(is_read(each) and each.operation_data is None for each in operations):
+        elif is_one_entry and is_snapshot(operations):
             return await self._repeat(partial(self._read, operations))
         self._is_for_group = replicated > 0 or self._key is not None
         try:

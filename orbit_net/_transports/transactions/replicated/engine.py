@@ -70,21 +70,10 @@ class GroupEngine(CoordinatorEngine):
     def join(self, actors: ReplicatedActors) -> None:
         """Use a group. Call this before the start."""
         self.actors = actors
-        self.submitted = 0
-        """The transactions in flight that have bypassed the core."""
         self._group = actors.group
         self._core.replicated_types = actors.types
         self._core.submit = self._start_recording
         self._has_finished = LoneSignal()
-
-    @property
-    def under_way(self) -> int:
-        """The number of unfinished transactions."""
-        return super().under_way + self.submitted
-
-    def make_room(self) -> None:
-        """Raise :class:`TransactionRefused` unless a further transaction may bypass the core."""
-        self._core.make_room(self.submitted)
 
     # --- application interface -------------------------------------------------------------------
 

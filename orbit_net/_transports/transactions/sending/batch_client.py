@@ -7,7 +7,7 @@ import math
 from collections import deque
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -44,14 +44,19 @@ from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._transports.transactions.core.messages import TransactionMessage
     from orbit_net._transports.transactions.sending.lookups import TimedLookup
     from orbit_net.client import ClientStream, ConnectionPool
     from orbit_net.model import AddressableReference, NodeId
-    from orbit_net.proto.orbit.transactions import ExchangeAnswerProto, ExchangeAnswersProto
+    from orbit_net.proto.orbit.transactions import (
+        ExchangeAnswerProto,
+        ExchangeAnswersProto,
+        Target,
+        TransactionOperationProto,
+    )
 
 Part = TypeVar("Part")
 _log = logging.getLogger("orbit_net.transactions")
@@ -74,6 +79,18 @@ _AGREED: Final = TransactionMessageResponse(success=True, agreed=True)
 """The result of each target of a request that the stream reports as done."""
 
 
+class Pending(Protocol):
+    """A request that waits for its response until ``deadline``. Exactly one of its methods is called."""
+
+    deadline: float
+
+    def take(self, answer: ExchangeAnswerProto | None) -> None:
+        """Receive the response. None means that every target succeeded."""
+
+    def fail(self, error: OrbitError) -> None:
+        """Receive the reason why there is no response."""
+
+
 class Exchange:
     """One batching stream from the node ``sender``. It accepts requests while :attr:`has_room` is true.
 
@@ -85,10 +102,11 @@ class Exchange:
             _MAX_CHARACTERS, message_size // 8
         )  # up to 4 bytes per character, and two large requests per frame
         """The maximum size of a request, in characters."""
+        self.serves_snapshots = False
         self._sender = sender
         self._silence = silence
         self._open = False
-        self._pending: dict[int, NodeMessage] = {}
+        self._pending: dict[int, Pending] = {}
         self._requests: deque[tuple[int, ExchangeRequestProto]] = deque()
         self._commits: list[int] = []
         self._numbers = count(1)
@@ -103,7 +121,7 @@ class Exchange:
         """Whether the stream is open and has capacity for another request."""
         return self._open and len(self._pending) < _MAX_PENDING
 
-    def ask(self, request: ExchangeRequestProto, size: int, pending_request: NodeMessage) -> int:
+    def ask(self, request: ExchangeRequestProto, size: int, pending_request: Pending) -> int:
         """Queue a request of ``size`` characters and return its number. Never waits."""
         number = self._number = request.number = next(self._numbers)
         self._requests.append((size, request))
@@ -115,7 +133,7 @@ class Exchange:
         self._commits.append(number)
         self._wait(number, pending_request)
 
-    def _wait(self, number: int, pending_request: NodeMessage) -> None:
+    def _wait(self, number: int, pending_request: Pending) -> None:
         if not self._pending:
             self._heard = anyio.current_time()  # the stream was idle, not unresponsive
         self._pending[number] = pending_request
@@ -136,8 +154,10 @@ class Exchange:
             async with stub.exchange() as stream:
                 stream.batch_writes = True
                 await stream.send_message(ExchangeRequestsProto(sender_node_id=self._sender, accepts_agreed=True))
-                if await stream.recv_message() is None:
+                handshake = await stream.recv_message()
+                if handshake is None:
                     raise ConnectionLost("the stream for batched transaction messages ended during its handshake")
+                self.serves_snapshots = handshake.serves_snapshots
                 self._open = True
                 await self._serve(stream, wanted)
         except OrbitError as error:
@@ -247,6 +267,20 @@ def next_frame(waiting: deque[tuple[int, Part]], room: int, limit: float = math.
         parts.append(part)
         room -= size
     return parts
+
+
+def size_of_targets(targets: Iterable[Target]) -> int:
+    """Return the total length of the targets' variable-size fields."""
+    return sum(len(each.actor_type) + len(each.actor_key) for each in targets)
+
+
+def size_of_operations(operations: Iterable[TransactionOperationProto]) -> int:
+    """Return the total length of the operations' variable-size fields."""
+    size = 0
+    for each in operations:
+        size += len(each.operation_data) + len(each.compensation_data or "") + len(each.operation_id)
+        size += len(each.operation_type) + len(each.target_actor_type) + len(each.target_actor_key)
+    return size
 
 
 Prepared: TypeAlias = "list[tuple[Exchange, int, NodeId, list[AddressableReference]]]"
@@ -385,17 +419,12 @@ class PostedBroadcast:
         timeout = self._milliseconds
         if not isinstance(message, Prepare):
             names = list(map(TargetConverter.to_proto, targets))
-            size = len(message.reason) if isinstance(message, Abort) else 0
-            size += sum(len(name.actor_type) + len(name.actor_key) for name in names)
+            size = size_of_targets(names) + (len(message.reason) if isinstance(message, Abort) else 0)
             part = TransactionMessageConverter.to_proto(message)
             return ExchangeRequestProto(message=part, targets=names, timeout_ms=timeout), size
         part = TransactionMessageConverter.to_proto(message)
         assert part.prepare is not None
-        size = 0
-        for each in part.prepare.operations:
-            size += len(each.operation_data) + len(each.compensation_data or "") + len(each.operation_id)
-            size += len(each.operation_type) + len(each.target_actor_type) + len(each.target_actor_key)
-        return ExchangeRequestProto(message=part, timeout_ms=timeout), size
+        return ExchangeRequestProto(message=part, timeout_ms=timeout), size_of_operations(part.prepare.operations)
 
     # --- responses -------------------------------------------------------------------------------
 

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._transports.common.directory.resolver import NodeResolver
     from orbit_net._transports.transactions.core.messages import Read, TransactionMessage, TransactionState
-    from orbit_net._transports.transactions.sending.batch_client import NodeMessage, PostedBroadcast
+    from orbit_net._transports.transactions.sending.batch_client import Exchange, NodeMessage, PostedBroadcast
     from orbit_net._transports.transactions.sending.lookups import Owners
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.client import ConnectionPool, RetryPolicy
@@ -417,6 +417,13 @@ class Messenger(Openable):
         if posted is not None and isinstance(message, Prepare):
             self._responses[message.transaction_id.id] = responses
         return posted
+
+    def sole_host(self, actors: Iterable[AddressableReference]) -> tuple[NodeId, Exchange] | None:
+        """Return the node that is known to host all the actors, and the stream to it, if that has capacity."""
+        node, *others = set(map(self._lookup.cached_owner, actors))
+        if node is None or others or (exchange := self._exchanges.find(node)) is None:
+            return None
+        return node, exchange
 
     def responses_so_far(self, transaction_id: TransactionId) -> BroadcastResult:
         """Return the responses that a Prepare in flight has already got."""

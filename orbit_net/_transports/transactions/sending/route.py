@@ -16,9 +16,10 @@ from orbit_net._transports.transactions.sending.outages import is_unreachable
 from orbit_net._transports.transactions.transport import BroadcastResult, check_result
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from orbit_net._transports.transactions.core.effects import Outgoing
+    from orbit_net._transports.transactions.sending.batch_client import Exchange
     from orbit_net._transports.transactions.sending.messenger import Messenger
     from orbit_net._transports.transactions.sending.outages import Obstacle
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -63,6 +64,11 @@ class Route:
         result = await self.sender.broadcast_message(targets, outgoing.message, node=outgoing.node, timeout=timeout)
         check_result(result)
         return result
+
+    def sole_host(self, actors: Iterable[AddressableReference]) -> tuple[NodeId, Exchange] | None:
+        """Return the one node of some actors and the stream to it, or None if messages need another route."""
+        messenger = self._direct()
+        return None if messenger is None else messenger.sole_host(actors)
 
     def partial_result(self, transaction_id: TransactionId) -> BroadcastResult:
         """Return the responses so far to a Prepare in flight, unless a program's own method may yet change them."""

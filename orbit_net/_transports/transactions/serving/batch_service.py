@@ -21,7 +21,8 @@ from orbit_net._base.observe.topics import stopwatch
 from orbit_net._rpc.burst import Burst
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net._rpc.server.own_server import require_own_server
-from orbit_net._transports.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Vote, VoteKind
+from orbit_net._transports.transactions.core.messages import Abort, Acknowledge, Commit, Prepare, Read, Vote, VoteKind
+from orbit_net._transports.transactions.core.texts import encodable
 from orbit_net._transports.transactions.participating.participants import DurableParticipants, host_of
 from orbit_net._transports.transactions.sending.batch_client import next_frame
 from orbit_net._transports.transactions.sending.response import exception_result, result_of
@@ -212,6 +213,8 @@ class _Session:
             return False  # a call can wait for the verification
         try:
             message = calls.gate.read_at_once(caller, request.message, participants, calls.coordinator)
+            if request.snapshot_limit:
+                return isinstance(message, Read) and self._snapshot(host, message, request)
             orders = None if message is None else _orders(message, request.targets)
         except GRPCError as error:
             self._refuse(request.number, error.status, error.message)
@@ -223,9 +226,17 @@ class _Session:
         _Request(self, request.number, message).ask(host, orders, self._now)
         return True
 
+    def _snapshot(self, host: ParticipantHost, read: Read, request: ExchangeRequestProto) -> bool:
+        """Start a snapshot, unless it has too many targets. Raises :class:`GRPCError` for an invalid one."""
+        if len(request.targets) > MOST_TARGETS:
+            return False
+        actors = targets_of([(each.actor_type, each.actor_key) for each in request.targets])
+        host.snapshot(actors, read, partial(self._send_states, request.number, min(request.snapshot_limit, _FRAME)))
+        return True
+
     def _begin_call(self, request: ExchangeRequestProto) -> None:
-        if self._calling >= _CALLS:
-            # an empty response makes the client use a unary call
+        if self._calling >= _CALLS or request.snapshot_limit:
+            # an empty response makes the client use a unary call, or a transaction in place of a snapshot
             self._answer(ExchangeAnswerProto(number=request.number))
             return
         self._calling += 1
@@ -277,6 +288,13 @@ class _Session:
         size = sum(map(_size, results))
         self._answer(ExchangeAnswerProto(number=number, results=results if size <= _MAX_RESPONSE else []), size)
 
+    def _send_states(self, number: int, limit: int, states: list[str] | None) -> None:
+        size = sum(map(len, states or ()))
+        if states is None or size > limit:
+            self._answer(ExchangeAnswerProto(number=number))
+        else:
+            self._answer(ExchangeAnswerProto(number=number, states=list(map(encodable, states))), size)
+
     def _refuse(self, number: int, status: Status, reason: str | None) -> None:
         self._answer(ExchangeAnswerProto(number=number, status=status.value, reason=reason or ""))
 
@@ -289,9 +307,10 @@ class _Session:
         while True:
             while not (self._done or self._answers or self._handshake_due):
                 await self._more.wait()
+            serves_snapshots = self._handshake_due and isinstance(self._calls.participants, DurableParticipants)
             done, self._done, self._handshake_due = self._done, [], False
             answers = next_frame(self._answers, _FRAME)
-            await stream.send_message(ExchangeAnswersProto(done=done, answers=answers))
+            await stream.send_message(ExchangeAnswersProto(done, answers, serves_snapshots))
             self._pending -= len(done) + len(answers)  # only now: backpressure on a client that does not read
             self._fewer.set()
 

@@ -188,10 +188,13 @@ class Ledger:
             raise InvariantViolation(f"{account} was read as {state}, and had had {since} to {now} changes")
 
     def snapshot(self, states, since):
-        """Check a snapshot read that started after the first ``since`` decisions."""
+        """Check a snapshot read that started after the first ``since`` decisions: the model had its states since."""
+        model = {account: self.state(account) for account in states}
         later = list(self.decisions.values())[since:]
-        if not any(decision.before == states for decision in later):
-            raise InvariantViolation(f"inconsistent snapshot: {states}")
+        while model != states:
+            if not later:
+                raise InvariantViolation(f"inconsistent snapshot: {states}")
+            model.update((account, state) for account, state in later.pop().before.items() if account in states)
 
     # --- the end ---------------------------------------------------------------------------------
 
