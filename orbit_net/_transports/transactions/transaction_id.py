@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import struct
 import time
@@ -11,7 +12,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import quote, unquote
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from orbit_net._base.known_hash import Hashed
 from orbit_net._base.log.escape import quoted
@@ -113,9 +114,8 @@ class TransactionId(Hashed):
             now_ms: The creation time; by default the system clock.
             random: Source of the UUID, for reproducible tests.
         """
-        uuid = uuid4() if random is None else UUID(int=random.getrandbits(128), version=4)
         created_at = int(time.time() * 1_000) if now_ms is None else now_ms
-        return cls(str(uuid), coordinator, created_at, log_id, number, previous_attempts)
+        return cls(random_uuid(random), coordinator, created_at, log_id, number, previous_attempts)
 
     @classmethod
     def new(cls, coordinator: NodeId) -> Self:
@@ -208,14 +208,20 @@ def family_of(log_id: int) -> int:
     return log_id >> SLOT_BITS << SLOT_BITS
 
 
+def random_uuid(random: Random | None = None) -> str:
+    """Return a UUID of version 4 in text form. Hot path: ``str(uuid4())`` takes three times as long."""
+    digits = os.urandom(16).hex() if random is None else f"{random.getrandbits(128):032x}"
+    variant = "89ab"[int(digits[16], 16) % 4]
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
+
+
 def marked_uuid(log_id: int, random: Random | None, *, is_for_group: bool = False) -> str:
     """Return a new UUID that :func:`is_marked` recognises as belonging to this decision log, or run of one.
 
     Orbit-RS participants omit the log ID from their messages. The mark still distinguishes the log's transactions from
     those that a program coordinates manually. It is a hash, so it does not reveal the log ID.
     """
-    uuid = uuid4() if random is None else UUID(int=random.getrandbits(128), version=4)
-    start = str(uuid)[:_MARK_START]
+    start = random_uuid(random)[:_MARK_START]
     if is_for_group:
         start = start[:_VERSION] + _GROUP_VERSION + start[_VERSION + 1 :]
     return start + _mark(start, log_id)

@@ -75,8 +75,7 @@ class Attempts:
             attempt.is_committing = False
 
         async def add_all(transaction: OpenTransaction) -> OpenTransaction:
-            for operation in operations:
-                await self._engine.add_operation(transaction.id, operation)
+            self._engine.add_operations(transaction.id, operations)
             return transaction
 
         return (await self._in_transaction(add_all, attempt)).states

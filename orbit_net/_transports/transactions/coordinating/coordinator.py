@@ -16,7 +16,6 @@ What follows a fault of the coordinator:
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
-from uuid import uuid4
 
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
@@ -27,6 +26,7 @@ from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, operations_of
 from orbit_net._transports.transactions.core.read import reading
+from orbit_net._transports.transactions.transaction_id import random_uuid
 from orbit_net.errors import ConfigurationError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -314,7 +314,7 @@ class TransactionCoordinator(Openable):
             wanted[actor] = None
             if len(wanted) > self.config.max_operations:
                 raise TransactionRefused(f"a snapshot has at most max_operations ({self.config.max_operations}) actors")
-        reads = [reading(str(uuid4()), actor) for actor in wanted]
+        reads = [reading(random_uuid(), actor) for actor in wanted]
         states = await self._attempts(within, None, None, None).commit(reads)
         for actor in wanted:
             if actor not in states:

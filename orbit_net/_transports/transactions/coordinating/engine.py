@@ -7,7 +7,6 @@ import time
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
-from uuid import uuid4
 
 import anyio
 import anyio.lowlevel
@@ -52,7 +51,13 @@ from orbit_net._transports.transactions.sending.route import Route
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
 from orbit_net._transports.transactions.storage.journal import check_log
 from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog, without_log
-from orbit_net._transports.transactions.transaction_id import TransactionId, find_id, is_marked, marked_uuid
+from orbit_net._transports.transactions.transaction_id import (
+    TransactionId,
+    find_id,
+    is_marked,
+    marked_uuid,
+    random_uuid,
+)
 from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
@@ -306,8 +311,13 @@ class CoordinatorEngine(Openable):
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
         """Add an operation to a transaction."""
         await anyio.lowlevel.checkpoint()
+        self.add_operations(transaction_id, (operation,))
+
+    def add_operations(self, transaction_id: TransactionId, operations: Iterable[TransactionOperation]) -> None:
+        """Add operations to a transaction. Never waits."""
         self.check_serving()
-        self._core.add_operation(transaction_id, operation)
+        for operation in operations:
+            self._core.add_operation(transaction_id, operation)
 
     @checkpoint_failures
     async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
@@ -326,10 +336,7 @@ class CoordinatorEngine(Openable):
             completion = self.config.completion_timeout
             transaction = self._core.transactions[transaction_id]
             votes = self.config.lock_timeout + transaction.timeout
-            with anyio.move_on_after(votes + completion) as limit:
-                await waiter.decided.wait()
-                limit.deadline = min(limit.deadline, current_backend().clock() + completion)
-                await waiter.finished.wait()
+            await waiter.wait(votes + completion, completion)
             if not waiter.decided.is_set():
                 # The core times out by itself unless the process was paused, so abort here. If it has already decided,
                 # only a stalled disk is delaying the result.
@@ -408,7 +415,7 @@ class CoordinatorEngine(Openable):
         check_actor("the actor", actor)
         self._core.check_read(transaction_id, actor)
         text = await self._read_text(transaction_id, actor)
-        await self.add_operation(transaction_id, reading(str(uuid4()), actor, text))
+        await self.add_operation(transaction_id, reading(random_uuid(), actor, text))
         return read_json(text)
 
     async def _read_text(self, transaction_id: TransactionId, actor: AddressableReference) -> str:

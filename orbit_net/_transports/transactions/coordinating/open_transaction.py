@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
-from uuid import uuid4
 
 import anyio
 
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.transactions.core.messages import TransactionOperation, TransactionState
+from orbit_net._transports.transactions.transaction_id import random_uuid
 from orbit_net.errors import OrbitError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -46,9 +46,9 @@ def operations_of(given: Iterable[OperationLike], limit: int) -> list[Transactio
             raise TransactionRefused(f"the transaction has more than max_operations ({limit}) operations")
         match item:
             case (actor, operation_type, data):
-                operations.append(TransactionOperation(str(uuid4()), actor, operation_type, data))
+                operations.append(TransactionOperation(random_uuid(), actor, operation_type, data))
             case (actor, operation_type):
-                operations.append(TransactionOperation(str(uuid4()), actor, operation_type))
+                operations.append(TransactionOperation(random_uuid(), actor, operation_type))
             case TransactionOperation():
                 operations.append(item)
             case _:
@@ -129,7 +129,7 @@ class OpenTransaction:
             operation_data: Its argument, a JSON value.
             compensation_data: A JSON description of how to undo it after a commit.
         """
-        operation = TransactionOperation(str(uuid4()), target_actor, operation_type, operation_data, compensation_data)
+        operation = TransactionOperation(random_uuid(), target_actor, operation_type, operation_data, compensation_data)
         self._attempt.unadded += 1
         return self._add(operation)
 

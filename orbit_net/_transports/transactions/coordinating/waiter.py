@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
 from orbit_net._transports.transactions.core.messages import StateKind, TransactionState
 from orbit_net.errors import OrbitError, TransactionAborted, TransactionError, TransactionInDoubt
 
@@ -24,7 +25,19 @@ class OutcomeWaiter:
     ``context`` has the caller's context variables, for the messages of its transaction.
     """
 
-    __slots__ = ("context", "decided", "error", "finished", "identity", "refusal", "retryable", "state", "states")
+    __slots__ = (
+        "_completion",
+        "_limit",
+        "context",
+        "decided",
+        "error",
+        "finished",
+        "identity",
+        "refusal",
+        "retryable",
+        "state",
+        "states",
+    )
 
     def __init__(self, identity: TransactionId) -> None:
         self.identity = identity
@@ -36,12 +49,27 @@ class OutcomeWaiter:
         self.retryable = False
         self.refusal: str | None = None
         self.states: Mapping[AddressableReference, str] = {}
+        self._limit: anyio.CancelScope | None = None
+        self._completion = 0.0
+
+    async def wait(self, timeout: float, completion: float) -> None:
+        """Wait for the decision and the completion: ``timeout`` seconds in all, and ``completion`` after the decision.
+
+        Hot path: the decision only shortens the wait, and does not wake the caller.
+        """
+        self._completion = completion
+        with anyio.move_on_after(completion if self.decided.is_set() else timeout) as self._limit:
+            await self.finished.wait()
+            if not self.decided.is_set():
+                await self.decided.wait()
 
     def update_state(self, news: News) -> None:
         """Record the decision or the completion."""
         self.state = news.state
         self.retryable = news.retryable
         self.states = news.states or self.states
+        if self._limit is not None and not (news.final or self.decided.is_set()):
+            self._limit.deadline = min(self._limit.deadline, current_backend().clock() + self._completion)
         self.decided.set()
         if news.final:
             self.finished.set()

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 Record = TypeVar("Record")
 
 
-@dataclass(frozen=True, slots=True)
+# Hot path: a transaction builds about twenty of these values, and frozen ones would take four times as long.
+@dataclass(slots=True)
 class Outgoing:
     """A message to the actors ``targets``, or without them to the coordinator on ``node``.
 
@@ -28,7 +29,7 @@ class Outgoing:
     node: NodeId | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class News:
     """A notification that a transaction is decided, or with ``final`` that it is complete.
 
@@ -42,7 +43,7 @@ class News:
     states: Mapping[AddressableReference, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Effects(Generic[Record]):
     """Work for the driver: send ``now``; persist ``records``; then send ``after`` and publish ``news``.
 

@@ -76,7 +76,7 @@ _MAX_SAMPLE: Final = 2
 """Cap on one sample, in typical durations, so that a deadlock does not lengthen the next one."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # hot path: a frozen one takes four times as long to build
 class Claim:
     """A lock request on an actor. It is ``shared`` if it only reads, and expires at ``until``."""
 
@@ -147,6 +147,11 @@ class LockTable:
     def is_spent(self, name: Name) -> bool:
         """Return whether the transaction's coordinator has used up its in-doubt quota."""
         return self._budget.is_spent(name)
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any lock request is queued."""
+        return bool(self._waiting)
 
     def waits(self, name: Name) -> bool:
         """Return whether a lock request is queued."""

@@ -127,6 +127,10 @@ class TransactionVote(_RefusalMark):
         return self.kind.name if self.reason is None else f"{self.kind.name}: {self.reason}"
 
 
+PLAIN_YES: Final = TransactionVote.yes()
+"""The vote without a state, for which a response only sets ``agreed``."""
+
+
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class TransactionOperation:

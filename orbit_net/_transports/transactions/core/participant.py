@@ -28,6 +28,7 @@ from orbit_net._transports.transactions.core.effects import Effects, Outgoing
 from orbit_net._transports.transactions.core.history import History, ParticipantState
 from orbit_net._transports.transactions.core.lock_table import Claim, LockTable, Place
 from orbit_net._transports.transactions.core.messages import (
+    PLAIN_YES,
     Acknowledge,
     QueryStatus,
     StateKind,
@@ -71,6 +72,8 @@ _DIGESTS: Final = 4_096
 
 class _Order(Enum):
     """The coordinator's possible requests."""
+
+    __hash__ = object.__hash__  # as for ParticipantState
 
     PREPARE = "prepare"
     COMMIT = "commit"
@@ -204,6 +207,11 @@ class ParticipantCore:
         """Return whether a transaction holds an actor's lock."""
         return self._locks.holder(actor) is not None
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether a transaction waits for a lock."""
+        return self._locks.has_waiters
+
     def state(self, actor: AddressableReference) -> Any:
         """Return a copy of an actor's committed state, without the one-phase commits that a crash could undo."""
         replaced = self._replaced.get(as_text(actor))
@@ -293,7 +301,7 @@ class ParticipantCore:
                 is_refused, is_own = True, isinstance(error, OwnRefusal)
                 votes[actor] = no_vote(sendable(str(error)), retryable=error.retryable, is_refusal=is_own)
                 continue
-            votes[actor] = TransactionVote.yes(before if asks_for_state(own) else None)
+            votes[actor] = TransactionVote.yes(before) if asks_for_state(own) else PLAIN_YES
             if after is not None:
                 records.append(Kept(actor, after))
         if is_refused:
@@ -440,7 +448,7 @@ class ParticipantCore:
 
     def _yes(self, name: Name, operations: Sequence[TransactionOperation]) -> Outgoing:
         """Return a yes vote, with the actor's state if that was requested. The lock keeps the state unchanged."""
-        return _vote(name, TransactionVote.yes(self.text(name[0]) if asks_for_state(operations) else None))
+        return _vote(name, TransactionVote.yes(self.text(name[0])) if asks_for_state(operations) else PLAIN_YES)
 
     def _apply(self, name: Name, now: float) -> ParticipantEffects:
         actor, transaction_id = name

@@ -417,6 +417,8 @@ class ParticipantHost(Openable):
 
     def _release(self, decide: Callable[..., Effects[VoteRecord]], *args: Any) -> Effects[VoteRecord]:
         """Apply a decision outside the current call, because it runs the operations that have waited for the lock."""
+        if not self.core.has_waiters:
+            return decide(*args)
         with outside_call():
             return decide(*args)
 

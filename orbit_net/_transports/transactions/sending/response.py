@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import repeat
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from orbit_net._transports.common.model.frozen import LONG_LIST
 from orbit_net._transports.transactions.convert import TransactionMessageConverter
 from orbit_net._transports.transactions.core.messages import (
+    PLAIN_YES,
     Abort,
     Acknowledge,
     Commit,
@@ -23,7 +24,6 @@ from orbit_net._transports.transactions.core.messages import (
     StateKind,
     StatusResponse,
     TransactionState,
-    TransactionVote,
     Vote,
     VoteKind,
     new_acknowledges,
@@ -47,10 +47,6 @@ if TYPE_CHECKING:
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference
     from orbit_net.proto.orbit.transactions import BroadcastMessageResponse, TransactionMessageProto
-
-
-PLAIN_YES: Final = TransactionVote.yes()
-"""The vote for which a response only sets ``agreed``."""
 
 
 def result_of(reply: TransactionMessage | None, *, is_inline: bool = True) -> TransactionMessageResponse:

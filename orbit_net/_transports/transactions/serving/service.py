@@ -34,6 +34,7 @@ from orbit_net._transports.transactions.convert import (
 )
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator, engine_of
 from orbit_net._transports.transactions.core.messages import (
+    PLAIN_YES,
     Abort,
     Acknowledge,
     ActorState,
@@ -51,7 +52,6 @@ from orbit_net._transports.transactions.participating.participants import Durabl
 from orbit_net._transports.transactions.sending.causes import NoParticipant
 from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
 from orbit_net._transports.transactions.sending.response import (
-    PLAIN_YES,
     error_result,
     exception_result,
     refusal_result,

@@ -174,8 +174,8 @@ BUGS = {
     "what was read is not compared": Bug(
         CoordinatorEngine,
         "read",
-        "reading(str(uuid4()), actor, text)",
-        "reading(str(uuid4()), actor)",
+        "reading(random_uuid(), actor, text)",
+        "reading(random_uuid(), actor)",
         seed=3,
     ),
     "an abort is a success for the owner": Bug(OutcomeWaiter, "result", "if not state.kind.commits:", "if False:"),
