@@ -1,6 +1,7 @@
 """A group of ``EmbeddedNode`` processes of 0.12.0, the last release without system entries, is upgraded."""
 
 import shutil
+import signal
 from itertools import count
 
 import pytest
@@ -124,3 +125,18 @@ async def test_hosted_states_move_into_the_group_and_outlive_their_former_hosts(
             await nodes.destroy(name)
             await nodes.start(name, has_store=has_store)
         assert await nodes["a"].call("read", ACCOUNTS) == [balance + 1 for balance in balances]
+
+
+async def test_snapshots_and_commits_of_one_host_work_beside_the_last_release_and_after_a_rollback(tmp_path, release):
+    program, accounts = {"hosts": {"Account": ["a"]}}, ACCOUNTS[:2]
+    async with group(tmp_path, peers_named(*"ab")) as nodes:
+        deposits = count(1)
+        for releases in [(release, None), (None, release), (release, release)]:
+            for name, its_release in zip("ab", releases, strict=True):
+                await nodes.start(name, release=its_release, wait=False, **program)
+            for process in nodes.running.values():
+                await process.call("wait_ready")
+            for name in "baa" * 5:  # the later ones have their streams, and the last is the host's own
+                await nodes[name].call("change", dict.fromkeys(accounts, 1))
+                assert await nodes["b"].call("read", accounts) == [INITIAL + next(deposits)] * 2
+            await nodes.stop(how=signal.SIGKILL)

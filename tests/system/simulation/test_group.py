@@ -1,8 +1,15 @@
 """Deterministic simulation of embedded nodes with replicated participants, mixed transactions and keys."""
 
+from dataclasses import replace
+from unittest import mock
+
 import pytest
 
+from orbit_net._transports.transactions.core.participant import ParticipantCore
+from orbit_net._transports.transactions.participating.host import ParticipantHost
+from support.mutation import Bug
 from support.simulation.group.bugs import BUGS
+from support.simulation.group.cluster import Cluster, Variant
 from support.simulation.group.run import count, simulate
 from support.simulation.runs import assert_detected, assert_deterministic
 
@@ -13,6 +20,40 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 def test_group_is_strictly_serializable_under_simulated_faults():
     totals = count(simulate(4))
     assert all(totals.values()), totals
+
+
+def simulate_hosted(seed):
+    """Run a group in which each request comes with others that are only for the accounts of one voter."""
+
+    def start_requests():
+        start_request()
+        for delay in (0.0, 0.2, 0.201, 0.5):
+            cluster.world.after(delay, cluster.clients.start_hosted_request, cluster.members["a"], ["Till/0", "Till/1"])
+
+    with Cluster(seed, replace(Variant.of(seed), hosts={"Till": "a"}, pace=0.6, every=4.0, ambush=0.03)) as cluster:
+        start_request, cluster.clients.start_request = cluster.clients.start_request, start_requests
+        cluster.run(60)
+
+
+def test_commits_in_one_phase_are_strictly_serializable_under_simulated_faults():
+    confirm = ParticipantCore.confirm
+    with mock.patch.object(ParticipantCore, "confirm", autospec=True, side_effect=confirm) as confirmed:
+        simulate_hosted(1)
+    assert confirmed.call_count > 10
+
+
+@pytest.mark.stress
+@pytest.mark.parametrize(
+    "bug",
+    [
+        Bug(ParticipantCore, "could_vote", "if not self._locks.is_free(", "if False and ("),
+        Bug(ParticipantHost, "commit_in_one_phase", "self.driver.persist(records,", "self.driver.persist((),"),
+    ],
+    ids=["locks are ignored", "nothing is written"],
+)
+def test_group_simulation_finds_a_bug_in_one_phase(monkeypatch, bug):
+    bug.inject(monkeypatch)
+    assert_detected(simulate_hosted, bug)
 
 
 def test_group_simulation_is_deterministic_across_processes():

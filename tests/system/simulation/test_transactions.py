@@ -5,9 +5,10 @@ import re
 import pytest
 
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net.errors import TransactionAborted
 from orbit_net.transactions import TransactionConfig
-from support.mutation import mutate
+from support.mutation import Bug, mutate
 from support.simulation import InvariantViolation
 from support.simulation.network import Conditions
 from support.simulation.runs import assert_detected, assert_deterministic
@@ -41,6 +42,26 @@ def test_transaction_invariants_hold_under_simulated_faults(seed):
     bank = simulate(seed, 60)
     assert len(bank.ledger.decisions) > 5
     assert bank.clients.aborted > 5
+
+
+def simulate_snapshots(seed):
+    """Run a bank with streams, in which half of the operations are snapshots of one host."""
+    with Bank(seed, Variant(exchanges=True, pace=0.03, network=Conditions(spread=0.003))) as bank:
+        bank.clients.add_kind(bank.clients.snapshot_of_one_host)
+        bank.run(200)
+        return bank
+
+
+@pytest.mark.slow
+def test_snapshots_of_one_host_are_strictly_serializable_under_simulated_faults():
+    assert simulate_snapshots(1).clients.snapshots > 20
+
+
+@pytest.mark.slow
+def test_simulation_finds_a_snapshot_that_ignores_locks(monkeypatch):
+    bug = Bug(ParticipantCore, "could_vote", "if not self._locks.is_free(", "if False and (")
+    bug.inject(monkeypatch)
+    assert_detected(simulate_snapshots, bug)
 
 
 @pytest.mark.slow

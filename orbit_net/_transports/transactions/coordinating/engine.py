@@ -26,6 +26,7 @@ from orbit_net._transports.transactions.coordinating.failures import by_preceden
 from orbit_net._transports.transactions.coordinating.one_phase import OnePhase
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
+from orbit_net._transports.transactions.core.commits import first_number
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
 from orbit_net._transports.transactions.core.effects import Outgoing
 from orbit_net._transports.transactions.core.messages import (
@@ -133,6 +134,7 @@ class CoordinatorEngine(Openable):
         self._is_in_memory = log is None or (isinstance(log, MemoryLog) and not log.blocking)
         self._is_migrated = False
         self._run_id: int | None = None
+        self._first_number = 0
         self.random = random
         self._latest_ms = 0
         self._rejection_log = LogRateLimiter(OUTAGE)
@@ -151,6 +153,7 @@ class CoordinatorEngine(Openable):
         stored: StoredDecisions = await self.driver.open()
         self._is_migrated = stored.history.is_migrated
         self._run_id = stored.history.runs.get(stored.opened)
+        self._first_number = first_number(stored.opened)
         owners = {record.transaction_id.coordinator for record in stored.decisions if isinstance(record, Decided)}
         # No error: the end of a commit is logged lazily, so a node that was killed and renamed usually has one.
         for owner in owners - {self.node_id}:
@@ -305,8 +308,8 @@ class CoordinatorEngine(Openable):
         return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
 
     def has_issued(self, identity: TransactionId) -> bool:
-        """Return whether an ID is from :meth:`new_id`. That of a log on disk counts only until the next start."""
-        return is_marked(identity.id, self._run_id or self._core.log_id)
+        """Return whether :meth:`new_id` has returned an ID since the log was opened."""
+        return identity.number >= self._first_number and is_marked(identity.id, self._run_id or self._core.log_id)
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
         """Add an operation to a transaction."""

@@ -74,6 +74,16 @@ class Clients:
             for _ in range(self._random.randrange(3)):
                 self._world.after(self._random.choice([0, 0.005, 0.3, 3.0]), self._start, request, work)
 
+    def start_hosted_request(self, host, names):
+        """Start a transfer between two accounts on their own host, or a read of them on a voter."""
+        request = Request(f"r{next(self._numbers)}", None)
+        self._history.requests.append(request)
+        if self._random.random() < 0.3:
+            readers = [each for each in self._cluster.voters if each.keeps_disk]  # it may need their own log
+            self._start(request, self._read(request, names), self._random.choice(readers))
+        else:
+            self._start(request, self._transfer(request, [*self._random.sample(names, 2), None]), host)
+
     def start_hasty_transfer(self, member):
         """Start a transfer of one entry, whose caller is cancelled before another leader could get it."""
         request = Request(f"r{next(self._numbers)}", None)

@@ -198,9 +198,17 @@ class Clients:
 
     # --- reading ---------------------------------------------------------------------------------
 
-    async def snapshot(self, member):
+    def add_kind(self, kind):
+        """Make half of the further operations of this kind."""
+        self._kinds += (kind,) * len(self._kinds)
+
+    async def snapshot_of_one_host(self, member):
+        """Read all accounts of one node atomically."""
+        await self.snapshot(member, self._random.choice(list(self._bank.members.values())).accounts)
+
+    async def snapshot(self, member, accounts=None):
         """Read several accounts atomically."""
-        accounts = self._accounts(len(self._bank.accounts))
+        accounts = accounts or self._accounts(len(self._bank.accounts))
         since = len(self._ledger.decisions)
         states = await member.coordinator.snapshot(accounts, within=self._random.choice([0.001, 5.0]))
         self._ledger.snapshot(states, since)
