@@ -154,7 +154,7 @@ BUGS = {
     "lazy records are lost": Bug(Journal, "submit", "(*self._lazy, *records), []", "records, []"),
     "a failed write is taken for done": Bug(Journal, "run", "if raised is not None:", "if False:"),
     "those who wait are forgotten when the log fails": Bug(Journal, "_fail", "self._release()", "pass", seed=10),
-    "the owner is not told when the log fails": Bug(CoordinatorEngine, "_on_log_failed", "self._end(", "(", seed=8),
+    "the owner is not told when the log fails": Bug(CoordinatorEngine, "_on_log_failed", "self._end(", "(", seed=37),
     "an answer is lost on its way to the core": Bug(
         CoordinatorEngine,
         "_on_delivered",
