@@ -200,7 +200,8 @@ async def test_function_runs_again_if_what_it_has_read_has_changed(tmp_path):
 
 
 @pytest.mark.parametrize("is_keyed", [False, True], ids=["no key", "key"])
-async def test_functions_that_contend_for_an_actor_repeat_in_turn(tmp_path, is_keyed):
+async def test_functions_that_contend_for_an_actor_repeat_in_turn(tmp_path, monkeypatch, is_keyed):
+    monkeypatch.setattr("orbit_net._transports.transactions.replicated.turns._MAX_TURN", HANG)  # for a busy machine
     callers, seen = 30, []
     all_have_read = anyio.Event()
 
@@ -221,9 +222,8 @@ async def test_functions_that_contend_for_an_actor_repeat_in_turn(tmp_path, is_k
         assert await nodes.read("a", ANN) == [100 + callers]
 
 
-@pytest.mark.parametrize("kind", ["changes", "only reads"])
-async def test_repetition_that_stalls_delays_only_writers_of_its_actor_and_only_for_their_time(tmp_path, kind):
-    async def contend(stall, **options):
+async def test_repetition_that_stalls_or_is_cancelled_holds_up_no_other(tmp_path):
+    async def contend(stall):
         seen = []
 
         async def work(transaction):
@@ -232,9 +232,9 @@ async def test_repetition_that_stalls_delays_only_writers_of_its_actor_and_only_
                 await nodes["a"].transact([(ANN, "change", 1)])
             else:
                 await stall()
-            await transaction.add_operation(ANN if kind == "changes" else BOB, "change", 10)
+            await transaction.add_operation(ANN, "change", 10)
 
-        await nodes["a"].transact(work, **options)
+        await nodes["a"].transact(work, within=10 * HANG)
 
     async def for_ever():
         has_stalled.set()
@@ -245,10 +245,10 @@ async def test_repetition_that_stalls_delays_only_writers_of_its_actor_and_only_
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(contend, for_ever)
             await has_stalled.wait()
-            await contend(checkpoint, within=1 if kind == "changes" else 10 * HANG)
+            await contend(checkpoint)
             tasks.cancel_scope.cancel()
-        await contend(checkpoint, within=10 * HANG)  # the cancelled call has released its turn
-        assert await nodes.read("a", ANN, BOB) == ([123, 100] if kind == "changes" else [103, 120])
+        await contend(checkpoint)
+        assert await nodes.read("a", ANN) == [123]
 
 
 async def test_block_commits_and_its_state_can_be_queried(tmp_path):

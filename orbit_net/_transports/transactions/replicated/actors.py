@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
-from weakref import WeakValueDictionary
 
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._transports.transactions.core.read import StaleRead, check_unchanged, is_read, reading
 from orbit_net._transports.transactions.replicated.rows import state_row
+from orbit_net._transports.transactions.replicated.turns import Turns
 from orbit_net._transports.transactions.transaction_id import as_text, name_of
 from orbit_net.errors import (
     NotLeader,
@@ -22,7 +21,7 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
     from orbit_net._transports.common.replication import Group
     from orbit_net._transports.transactions.core.behaviours import Behaviours
@@ -47,9 +46,9 @@ class ReplicatedActors:
         self.group = group
         self.types: Collection[str] = behaviours.by_type.keys()
         self.closed = dict.fromkeys(self.types, "the node has not caught up with its Raft group")
+        self.turns = Turns()
         self._behaviours = behaviours
         self._opened = Signal()
-        self._turns: WeakValueDictionary[tuple[str, str], anyio.Semaphore] = WeakValueDictionary()
 
     def open(self, actor_type: str) -> None:
         """Let transactions use a type."""
@@ -108,19 +107,3 @@ class ReplicatedActors:
                 except TransactionRefused as error:
                     return read.target_actor if isinstance(error, StaleRead) else None
         return None
-
-    @asynccontextmanager
-    async def turn_at(self, actor: AddressableReference, deadline: float) -> AsyncGenerator[None]:
-        """Run the block after this node's earlier ones for a contended actor, or else at ``deadline``.
-
-        Of concurrent attempts that read and change one actor, only one can commit. If all of them repeated at once, the
-        work would grow with the square of their number.
-        """
-        turn = self._turns.setdefault(name_of(actor), anyio.Semaphore(1))  # a Lock would refuse a nested call
-        with anyio.CancelScope(deadline=deadline) as wait:
-            await turn.acquire()
-        try:
-            yield
-        finally:
-            if not wait.cancelled_caught:
-                turn.release()

@@ -170,7 +170,7 @@ class GroupAttempts(Attempts):
         try:
             if self._contended is None:
                 return await self._unless_repeated(work, attempt)
-            async with self._actors.turn_at(self._contended, self._end):
+            async with self._actors.turns.take(self._contended, self._end):
                 return await self._unless_repeated(work, attempt)
         finally:
             self._contended = attempt.contended
