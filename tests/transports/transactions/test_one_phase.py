@@ -241,13 +241,23 @@ async def test_nothing_reveals_a_commit_before_it_is_durable(tmp_path, fails):
 
 
 async def test_commit_on_a_stalled_disk_ends_in_doubt(tmp_path):
-    files, config = HeldFiles(), TransactionConfig(completion_timeout=0.01)
+    files, config = HeldFiles(), TransactionConfig(completion_timeout=0.01, timeout=1)
     async with connected(on_disk(tmp_path, files), config=config) as (_, coordinator, _):
         await until(lambda: not coordinator.under_way)
         async with files.holding():
             with pytest.raises(TransactionInDoubt, match="timed out"):
-                await coordinator.transact(move(1), vote_timeout=0.01)
+                await coordinator.transact(move(1))
         assert await balances(coordinator, A1, A2) == [99, 101]
+
+
+async def test_commit_with_a_vote_timeout_aborts_on_a_stalled_disk(tmp_path):
+    files, config = HeldFiles(), TransactionConfig(completion_timeout=0.01)
+    async with connected(on_disk(tmp_path, files), config=config) as (_, coordinator, _):
+        await until(lambda: not coordinator.under_way)
+        async with files.holding():
+            with pytest.raises(TransactionAborted):
+                await coordinator.transact(move(1), vote_timeout=0.01, within=0.01)
+        assert await balances(coordinator, A1, A2) == [100, 100]
 
 
 async def test_commits_in_flight_count_towards_max_transactions(tmp_path):

@@ -68,7 +68,8 @@ class Attempts:
         self, operations: Sequence[TransactionOperation], attempt: Attempt
     ) -> Mapping[AddressableReference, str]:
         one_phase = self._engine.one_phase
-        if not (self._count or self._is_for_group) and one_phase.may_apply(operations):
+        # A commit in one phase cannot abort once it waits for the disk, as ``vote_timeout`` asks.
+        if not (self._count or self._is_for_group or self._vote_timeout) and one_phase.may_apply(operations):
             attempt.is_committing = True
             if (states := await one_phase.run(operations, self._timeout)) is not None:
                 return states
