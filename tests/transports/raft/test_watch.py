@@ -3,7 +3,6 @@
 import gc
 import pickle
 import sys
-import tracemalloc
 import weakref
 from contextlib import aclosing
 from itertools import count, pairwise
@@ -274,7 +273,10 @@ async def test_write_costs_the_same_beside_1000_watchers_of_other_keys(machine):
 
 
 @pytest.mark.slow
+@pytest.mark.cpython
 async def test_slow_watcher_retains_neither_values_nor_keys_that_came_and_went():
+    tracemalloc = pytest.importorskip("tracemalloc")
+
     async def churn(start):
         async with anyio.create_task_group() as tasks:
             for number in range(start, start + 500):
@@ -299,15 +301,15 @@ async def test_slow_watcher_retains_neither_values_nor_keys_that_came_and_went()
             assert await values.get("s/", prefix=True) == {"s/last": "end"}
             changes = await pending(watch)
             await watch.aclose()
-            before = live_memory()
+            before = live_memory(tracemalloc)
             await unread.aclose()
-            retained = before - live_memory()
+            retained = before - live_memory(tracemalloc)
         finally:
             tracemalloc.stop()
     assert changes == [("s/gone", None), ("s/last", "end")]
     assert retained < 600_000  # the keys have 1.5 MB
 
 
-def live_memory():
+def live_memory(tracemalloc):
     gc.collect()
     return tracemalloc.get_traced_memory()[0]
