@@ -54,7 +54,7 @@ OWN_BUGS = {
         Recovery, "_check_resent_abort", "if obstacles:", "if False:"
     ),
     "a resent Abort that has succeeded runs during a prepare": Bug(
-        Recovery, "_check_resent_abort", "not branch.was_executed", "True", seed=202
+        Recovery, "_check_resent_abort", "not branch.was_executed", "True", seed=326
     ),
 }
 
