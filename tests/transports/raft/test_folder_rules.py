@@ -156,6 +156,28 @@ async def test_follower_on_an_older_copy_of_its_log_catches_up_under_the_same_le
         assert leader.get_current_term() == term
 
 
+@pytest.mark.parametrize("is_leader_new", [False, True], ids=["same leader", "new leader"])
+async def test_follower_catches_up_on_its_own_log_after_a_start_without_it(is_leader_new):
+    async with memory_cluster() as cluster:
+        leader, (follower, other) = await cluster.leader(), cluster.followers()
+        await leader.propose(UserCommand(1))
+        await anyio.sleep(1)
+        await cluster.stop(follower)
+        await cluster.start(follower, storage=Disk())
+        await eventually(lambda: cluster.machines[follower].items == [1] and not leader.catching_up, 5)
+        if is_leader_new:
+            await leader.transfer_leadership(other)
+            await eventually(cluster.nodes[other].is_leader, 5)
+            leader = cluster.nodes[other]
+        await leader.propose(UserCommand(2))
+        await anyio.sleep(1)
+        term = leader.get_current_term()
+        await cluster.stop(follower)
+        await cluster.start(follower)
+        await eventually(lambda: cluster.machines[follower].items == [1, 2], 5)
+        assert leader.get_current_term() == term
+
+
 async def test_follower_that_lost_its_log_behind_basic_messages_does_not_count_until_it_is_admitted():
     async with memory_cluster(transport=BasicCallTransport) as cluster:
         leader, (emptied, _) = await cluster.leader(), cluster.followers()

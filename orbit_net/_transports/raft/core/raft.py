@@ -714,7 +714,7 @@ class RaftCore:
 
     def _on_append_response(self, response: AppendEntriesResponse) -> None:
         progress = self.progress.get(response.sender)
-        if progress is None or not self.tracker.hear(response):
+        if progress is None or not self.tracker.hear(response, self._rounds.number):
             return
         promised = self.eligibility.counts(response)
         is_new_round = response.context > progress.acked

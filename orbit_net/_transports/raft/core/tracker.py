@@ -55,6 +55,7 @@ class Progress:
         "heard",
         "inflight",
         "log_id",
+        "log_round",
         "match",
         "next",
         "pending_snapshot",
@@ -85,6 +86,8 @@ class Progress:
         """Ticks since the snapshot was sent or last reported as in progress."""
         self.log_id = 0
         """The ID of the follower's log, or 0 before its first response."""
+        self.log_round = 0
+        """The heartbeat round in which the leader learned that ID. An earlier log cannot respond to a later round."""
         self.gone: frozenset[int] = frozenset()
         """IDs of the follower's earlier, lost logs."""
         self.admitted = False
@@ -101,21 +104,26 @@ class Progress:
             return len(self.inflight) >= self.window
         return self.state is Replication.SNAPSHOT or bool(self.inflight)
 
-    def identify(self, log_id: int, next_entry: int, *, newcomer: bool) -> bool:
-        """Record the log ID of a response. Returns False for a delayed response from a lost log.
+    def identify(self, response: AppendEntriesResponse, next_entry: int, round_: int) -> bool:
+        """Record the log ID of a response in the round ``round_``. Returns False for a delayed one from a lost log.
 
-        A new log ID resets all progress. 0 means that the response has no ID.
+        Another log ID resets all progress. It may be that of a former log, whose volume was missing for one start.
+        0 means that the response has no ID.
         """
+        log_id = response.log_id
         if log_id in (0, self.log_id):
             return True
-        if log_id in self.gone or (self.log_id and not newcomer):
+        is_former = log_id in self.gone or (self.log_id and not response.newcomer)
+        # The rejection of a request from an earlier term names no index, and repeats a round of that term.
+        is_recent = (response.success or response.rejected) and response.context > self.log_round
+        if is_former and not is_recent:
             return False
         if self.log_id:
             self.gone |= {self.log_id}
             self.match = self.heard = self.acked = 0
             self.admitted = self.told = False
             self.probe()
-        self.log_id, self.proof = log_id, next_entry
+        self.log_id, self.log_round, self.proof = log_id, round_, next_entry
         return True
 
     def admit(self, *, told: bool) -> None:
@@ -294,8 +302,8 @@ class ProgressTracker:
 
     # --- newcomers -------------------------------------------------------------------------------
 
-    def hear(self, response: AppendEntriesResponse) -> bool:
-        """Record a follower's log ID and whether it counts towards quorums.
+    def hear(self, response: AppendEntriesResponse, round_: int) -> bool:
+        """Record a follower's log ID and whether it counts towards quorums. ``round_`` is the current round.
 
         Returns False if the response is stale or acknowledges entries that do not exist.
         """
@@ -308,7 +316,7 @@ class ProgressTracker:
             return False
         if progress.told and response.log_id == progress.log_id and not response.newcomer:
             return True  # the common case
-        if not progress.identify(response.log_id, last + 1, newcomer=response.newcomer):
+        if not progress.identify(response, last + 1, round_):
             return False
         if progress.log_id:
             self._first_logs.setdefault(response.sender, progress.log_id)
