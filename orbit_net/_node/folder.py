@@ -28,11 +28,20 @@ class DataFolder:
         with suppress(OSError):  # the logs report a folder that is not accessible
             if (self.path / "homes" / "manifest").exists():
                 raise ConfigurationError(f"{self.path} belongs to an OrbitNode: open it with that, or check data=")
+            self._check_not_inside()
             if self.restoring.exists():
                 raise StorageError(f"the restore into {self.path} was interrupted: delete that folder, and repeat it")
             if has_logs and not (self.transactions.exists() or self.raft.exists()):
                 self._check_new()
             make_directory(self.path, LocalFiles())
+
+    def _check_not_inside(self) -> None:
+        """Refuse one log's folder within a data folder. It would pass for that of a bare part, without the other."""
+        if self.path in (self.transactions, self.raft):
+            parent = DataFolder(self.path.parent)
+            logs = parent.transactions, parent.raft
+            if self.path in logs and all(log.exists() for log in logs):
+                raise ConfigurationError(f"{self.path} is only a part of a node's data: pass {parent.path} as data=")
 
     def _check_new(self) -> None:
         try:

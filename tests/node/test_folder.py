@@ -1,5 +1,7 @@
 """A data folder belongs to one name, and passes between an ``EmbeddedNode`` and the parts."""
 
+import re
+
 import pytest
 
 from orbit_net.directory import StaticNodeResolver
@@ -17,6 +19,7 @@ from orbit_net.raft import (
 from orbit_net.server import Server
 from orbit_net.transactions import TransactionNode
 from support.embedded_nodes import ANN, Amount, change, host, member, peers_named
+from support.stored_data import contents
 
 pytestmark = pytest.mark.anyio
 
@@ -83,6 +86,20 @@ async def test_transaction_folder_passes_from_the_parts_to_a_node_and_back(tmp_p
     async with host("a", peers, tmp_path, {"Account": "a"}) as embedded:
         await change(embedded, ANN)
     assert await pay_with_the_parts() == 68
+
+
+@pytest.mark.parametrize("subfolder", ["transactions", "raft"])
+async def test_folder_of_one_log_within_a_data_folder_is_refused(tmp_path, subfolder):
+    def node(data):
+        return EmbeddedNode("a", peers, data=data, participants={"Account": Amount()}, state_machine=KeyValueStore())
+
+    peers = peers_named("a")
+    async with node(tmp_path) as whole:
+        await change(whole, ANN)
+    before = contents(tmp_path)
+    with pytest.raises(ConfigurationError, match=re.escape(f"pass {tmp_path} as data=")):
+        await node(tmp_path / subfolder).open()
+    assert contents(tmp_path) == before
 
 
 @pytest.mark.parametrize("subfolder", ["raft", ""])
