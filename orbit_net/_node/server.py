@@ -88,7 +88,7 @@ class NodeServer(Server):
             raise GRPCError(
                 Status.UNAUTHENTICATED if _is_anonymous(call.peer) else Status.PERMISSION_DENIED,
                 "this node admits only its operators to this method. Present a member's certificate (--cert), or the "
-                "cluster secret with a member's name (--as-node). Or call it on its machine, with "
+                "cluster secret with the name of a current member (--as-node). Or call it on its machine, with "
                 "ClusterSecurity(trust_loopback=True)",
             )
         await proceed(call)

@@ -8,7 +8,7 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net.errors import TransactionAborted, TransactionRefused
+from orbit_net.errors import ConfigurationError, TransactionAborted, TransactionRefused
 from orbit_net.model import AddressableReference, Int64Key
 from orbit_net.observe import TransactionPhase, observe
 from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
@@ -249,6 +249,13 @@ async def test_repetition_that_stalls_or_is_cancelled_holds_up_no_other(tmp_path
             tasks.cancel_scope.cancel()
         await contend(checkpoint)
         assert await nodes.read("a", ANN) == [123]
+
+
+@pytest.mark.parametrize("actors", [ANN, ["ann"]], ids=["no list", "no reference"])
+async def test_snapshot_names_the_argument_that_it_expects(tmp_path, actors):
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        with pytest.raises(ConfigurationError, match="AddressableReference"):
+            await nodes["a"].snapshot(actors)
 
 
 async def test_block_commits_and_its_state_can_be_queried(tmp_path):

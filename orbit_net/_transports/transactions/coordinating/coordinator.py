@@ -15,12 +15,14 @@ What follows a fault of the coordinator:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
+from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._transports.common.idempotency import NEEDS_KEY
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
@@ -28,9 +30,10 @@ from orbit_net._transports.transactions.coordinating.open_transaction import Att
 from orbit_net._transports.transactions.core.read import reading
 from orbit_net._transports.transactions.transaction_id import random_uuid
 from orbit_net.errors import ConfigurationError, TransactionRefused
+from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
     from contextlib import AbstractAsyncContextManager
     from random import Random
 
@@ -49,7 +52,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net._transports.transactions.transport import TransactionMessageSender
     from orbit_net.errors import OrbitError
-    from orbit_net.model import AddressableReference, NodeId
+    from orbit_net.model import NodeId
 
 T = TypeVar("T")
 
@@ -310,7 +313,10 @@ class TransactionCoordinator(Openable):
         conflict. Raises like :meth:`commit_transaction`.
         """
         wanted: dict[AddressableReference, None] = {}
+        if not isinstance(actors, Iterable):
+            raise invalid_argument("actors", actors, "a list of AddressableReference")
         for actor in actors:
+            instance("an actor", actor, AddressableReference, optional=False)
             wanted[actor] = None
             if len(wanted) > self.config.max_operations:
                 raise TransactionRefused(f"a snapshot has at most max_operations ({self.config.max_operations}) actors")
