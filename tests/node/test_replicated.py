@@ -1,11 +1,9 @@
 """Participants without a host live in the Raft group, and offer all that hosted ones do."""
 
 from contextlib import nullcontext
-from functools import partial
 
 import anyio
 import pytest
-from anyio.lowlevel import checkpoint
 
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net.errors import ConfigurationError, TransactionAborted, TransactionRefused
@@ -16,7 +14,6 @@ from orbit_net.transactions import StateKind, TransactionOperation
 from support.embedded_nodes import secret
 from support.replicated_nodes import ANN, BOB, Account, bank, transfer
 from support.settle import until
-from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -197,58 +194,6 @@ async def test_function_runs_again_if_what_it_has_read_has_changed(tmp_path):
 
         assert await nodes["a"].transact(move_all) == 60
         assert (seen, await nodes.read("c", ANN, BOB)) == ([100, 60], [0, 160])
-
-
-@pytest.mark.parametrize("is_keyed", [False, True], ids=["no key", "key"])
-async def test_functions_that_contend_for_an_actor_repeat_in_turn(tmp_path, monkeypatch, is_keyed):
-    monkeypatch.setattr("orbit_net._transports.transactions.replicated.turns._MAX_TURN", HANG)  # for a busy machine
-    callers, seen = 30, []
-    all_have_read = anyio.Event()
-
-    async def deposit(transaction):
-        seen.append(balance := await transaction.read(ANN))
-        if len(seen) == callers:
-            all_have_read.set()
-        await all_have_read.wait()
-        await transaction.add_operation(ANN, "set", balance + 1)
-
-    async with bank(tmp_path) as nodes:
-        coordinator = nodes[await nodes.follower()]
-        async with anyio.create_task_group() as tasks:
-            for number in range(callers):
-                key = f"deposit-{number}" if is_keyed else None
-                tasks.start_soon(partial(coordinator.transact, deposit, idempotency_key=key))
-        assert seen == [100] * callers + list(range(101, 100 + callers))
-        assert await nodes.read("a", ANN) == [100 + callers]
-
-
-async def test_repetition_that_stalls_or_is_cancelled_holds_up_no_other(tmp_path):
-    async def contend(stall):
-        seen = []
-
-        async def work(transaction):
-            seen.append(await transaction.read(ANN))
-            if len(seen) == 1:
-                await nodes["a"].transact([(ANN, "change", 1)])
-            else:
-                await stall()
-            await transaction.add_operation(ANN, "change", 10)
-
-        await nodes["a"].transact(work, within=10 * HANG)
-
-    async def for_ever():
-        has_stalled.set()
-        await anyio.sleep_forever()
-
-    has_stalled = anyio.Event()
-    async with bank(tmp_path, "a", hosts={}) as nodes:
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(contend, for_ever)
-            await has_stalled.wait()
-            await contend(checkpoint)
-            tasks.cancel_scope.cancel()
-        await contend(checkpoint)
-        assert await nodes.read("a", ANN) == [123]
 
 
 @pytest.mark.parametrize("actors", [ANN, ["ann"]], ids=["no list", "no reference"])

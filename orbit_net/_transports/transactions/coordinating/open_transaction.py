@@ -70,7 +70,6 @@ class Attempt:
         deadline: When the last attempt of the call may start.
         is_for_group: Whether a Raft group decides it, or None if that depends on operations that are yet to come.
         key: Its idempotency key, and ``result`` the JSON for that key's receipt.
-        contended: A replicated actor that it has read and changed, and that another transaction has changed first.
     """
 
     is_function: bool = False
@@ -83,7 +82,6 @@ class Attempt:
     is_for_group: bool | None = None
     key: IdempotencyKey | None = None
     result: str | None = None
-    contended: AddressableReference | None = None
 
     @property
     def may_be_empty(self) -> bool:

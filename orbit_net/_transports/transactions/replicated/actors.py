@@ -7,21 +7,13 @@ from typing import TYPE_CHECKING
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._transports.transactions.core.read import StaleRead, check_unchanged, is_read, reading
+from orbit_net._transports.transactions.core.read import check_unchanged, reading
 from orbit_net._transports.transactions.replicated.rows import state_row
-from orbit_net._transports.transactions.replicated.turns import Turns
 from orbit_net._transports.transactions.transaction_id import as_text, name_of
-from orbit_net.errors import (
-    NotLeader,
-    OrbitError,
-    OutcomeUnknown,
-    ProposalDropped,
-    TransactionAborted,
-    TransactionRefused,
-)
+from orbit_net.errors import NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, TransactionAborted
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
+    from collections.abc import Collection, Iterable
 
     from orbit_net._transports.common.replication import Group
     from orbit_net._transports.transactions.core.behaviours import Behaviours
@@ -46,7 +38,6 @@ class ReplicatedActors:
         self.group = group
         self.types: Collection[str] = behaviours.by_type.keys()
         self.closed = dict.fromkeys(self.types, "the node has not caught up with its Raft group")
-        self.turns = Turns()
         self._behaviours = behaviours
         self._opened = Signal()
 
@@ -96,14 +87,3 @@ class ReplicatedActors:
         """Raise :class:`StaleRead` if this member's replica differs from what was read."""
         for read in reads:
             check_unchanged(read.target_actor, self.text(read.target_actor), [read])
-
-    def contended(self, operations: Sequence[TransactionOperation]) -> AddressableReference | None:
-        """Return an actor that the operations read and change, and that has changed since the read."""
-        changed = {each.target_actor for each in operations if not is_read(each)}
-        for read in operations:
-            if is_read(read) and read.target_actor in changed:
-                try:
-                    self.check_unchanged([read])
-                except TransactionRefused as error:
-                    return read.target_actor if isinstance(error, StaleRead) else None
-        return None

@@ -69,8 +69,6 @@ class GroupAttempts(Attempts):
         self._name, self._ttl = name, ttl
         self._doubt: TransactionInDoubt | None = None
         """Set while an attempt may yet commit."""
-        self._contended: AddressableReference | None = None
-        """The actor for which the last attempt has lost against another transaction."""
 
     async def commit(self, operations: Sequence[TransactionOperation]) -> Mapping[AddressableReference, str]:
         """Commit operations, and return what the actors have sent with their votes."""
@@ -167,15 +165,6 @@ class GroupAttempts(Attempts):
             raise TransactionAborted(str(error), retryable=True) from error
 
     async def _in_transaction(self, work: Callable[[OpenTransaction], Awaitable[T]], attempt: Attempt) -> T:
-        try:
-            if self._contended is None:
-                return await self._unless_repeated(work, attempt)
-            async with self._actors.turns.take(self._contended, self._end):
-                return await self._unless_repeated(work, attempt)
-        finally:
-            self._contended = attempt.contended
-
-    async def _unless_repeated(self, work: Callable[[OpenTransaction], Awaitable[T]], attempt: Attempt) -> T:
         key = self._key
         if key is None:
             return await super()._in_transaction(work, attempt)

@@ -105,7 +105,6 @@ class GroupEngine(CoordinatorEngine):
             self._core.proposals[transaction_id] = proposal
         waiter = await super()._commit(transaction_id, attempt)
         if proposal.error is not None:
-            attempt.contended = self.actors.contended(proposal.operations)
             raise proposal.error
         if not (proposal.is_submitted or waiter.retryable or waiter.error):
             await self._check_reads(proposal, transaction.timeout)
