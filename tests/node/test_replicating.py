@@ -11,7 +11,8 @@ from orbit_net.raft import KeyValueStore
 from orbit_net.transactions import move_states, replicate_states
 from support.command_line import CommandLine
 from support.embedded_nodes import ACCOUNTS, peers_named
-from support.replicated_nodes import ANN, TILL, bank, transfer
+from support.replicated_nodes import ANN, TILL, Account, bank, transfer
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -42,6 +43,19 @@ async def test_host_that_drops_its_hosts_does_not_open_and_its_peers_serve_nothi
         await nodes.stop()
         await nodes.start(*"abc", hosts={"Account": "a"})
         assert await nodes.read("c", *ACCOUNTS) == balances
+
+
+@pytest.mark.parametrize("fate", ["retired", "replicated"])
+async def test_states_of_a_type_without_a_host_do_not_delay_the_votes_of_another(tmp_path, monkeypatch, fate):
+    monkeypatch.setattr("orbit_net._transports.transactions.placement.check._WAIT", 10 * HANG)
+    async with bank(tmp_path, "a", started=False) as nodes:
+        await fill(nodes, hosts={"Account": "a", "Till": "a"})
+        if fate == "replicated":
+            await replicate_states("a", tmp_path / "a", ["Account"])
+        participants = {"Till": Account()} | ({"Account": Account()} if fate == "replicated" else {})
+        await nodes.start("a", hosts={"Till": "a"}, participants=participants)
+        await nodes["a"].transact([(TILL, "change", 1)], vote_timeout=HANG / 2)
+        assert await nodes.read("a", TILL) == [101]
 
 
 async def test_states_of_two_hosts_move_into_the_group_and_outlive_both_disks(tmp_path, monkeypatch):

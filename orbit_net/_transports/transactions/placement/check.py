@@ -97,7 +97,7 @@ class PlacementCheck:
         is_complete = await self._check()
         if self._refusal is not None:
             raise ConfigurationError(self._refusal)
-        self._is_due = not is_complete
+        self._is_due = not (is_complete or self._is_fixed)  # a fixed resolver never places the rest
 
     async def _check(self) -> bool:
         """Update the refusal, and return whether the resolver has placed every state."""
