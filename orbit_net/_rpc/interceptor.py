@@ -256,6 +256,11 @@ class Hooked:
             self._hooks = CallHooks(self._hooks.built_in, own)
         return own
 
+    @property
+    def has_message_hooks(self) -> bool:
+        """Whether an interceptor or a grpclib event listener sees this call's messages."""
+        return bool(self._hooks.sees_messages)
+
     def on_send(self, hook: MessageHook) -> None:
         """Call ``hook(message)`` with each message that is sent, and send what it returns."""
         self._own_hooks().sending.append(hook)

@@ -10,11 +10,13 @@ import anyio
 import pytest
 
 from orbit_net.client import Channel
+from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import TransactionAborted, TransactionInDoubt, TransactionRefused
-from orbit_net.model import AddressableReference, Int64Key, NodeId, NoKey
+from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, NoKey
 from orbit_net.observe import TransactionPhase, observe
 from orbit_net.proto.orbit.transactions import ExchangeRequestProto, ExchangeRequestsProto
 from orbit_net.proto.orbit.transactions.services import TransactionExchangeStub
+from orbit_net.server import Server
 from orbit_net.transactions import (
     REMOVE,
     DiskVoteLog,
@@ -26,12 +28,16 @@ from orbit_net.transactions import (
     TransactionConfig,
     TransactionId,
     TransactionMessageConverter,
+    TransactionNode,
     TransactionOperation,
 )
 from support import txnet
 from support.crashing_files import CrashingFiles
+from support.embedded_nodes import ANN, Amount
+from support.etcd_server import free_ports
 from support.settle import turns, until
 from support.timeouts import HANG
+from support.tx_logs import memory_logs
 from support.txnet import account, bank
 
 pytestmark = pytest.mark.anyio
@@ -315,6 +321,32 @@ async def test_host_with_manual_commits_keeps_the_history_of_every_commit():
         await participant.commit(identity)
         await coordinator.transact([credit(A1)])
         assert A1 in dict(logs["a"][1].load().applied)
+
+
+@pytest.mark.parametrize("side", ["client", "server"])
+async def test_message_hooks_see_each_commit_and_snapshot(side):
+    seen = []
+
+    async def watch(call, proceed):
+        async def hook(message):
+            seen.extend(each for each in getattr(message, "requests", ()) if each.message.prepare)
+            return message
+
+        (call.on_send if side == "client" else call.on_receive)(hook)
+        await proceed(call)
+
+    info = NodeInfo(NodeId("a"), "127.0.0.1", free_ports(1)[0], NodeCapabilities(("Account",)))
+    hooks = {"client": [], "server": [], side: [watch]}
+    node = TransactionNode(info.id, StaticNodeResolver([info]), **memory_logs(interceptors=hooks["client"], **PATIENT))
+    node.register("Account", Amount())
+    async with node, Server([node.service], interceptors=hooks["server"]) as server:
+        await server.listen(info.target)
+        await node.coordinator.transact([(ANN, "change", 1)])
+        await until(lambda: node.sender._messenger._exchanges.find(info.id))
+        seen.clear()
+        await node.coordinator.transact([(ANN, "change", 1)])
+        assert await node.coordinator.snapshot([ANN]) == {ANN: 102}
+        assert len(seen) == 2
 
 
 async def test_process_whose_address_leads_to_another_does_not_commit_on_its_own_copy():

@@ -8,8 +8,8 @@ acknowledged commit is never missed: on each of its hosts it is either applied, 
   one atomic batch in the vote log. No log has their ID, so this is only for transactions whose ID no program can learn:
   not for a function or a block, and not under an observer.
 
-Whatever stands in the way, such as a lock, a failed check or a host of an earlier release, is not reported from here.
-The operations then run in two phases, which wait for the obstacle or report it.
+Whatever stands in the way, such as a lock, a failed check, message hooks or a host of an earlier release, is not
+reported from here. The operations then run in two phases, which wait for the obstacle or report it.
 """
 
 from __future__ import annotations

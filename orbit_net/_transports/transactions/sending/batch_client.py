@@ -102,7 +102,8 @@ class Exchange:
             _MAX_CHARACTERS, message_size // 8
         )  # up to 4 bytes per character, and two large requests per frame
         """The maximum size of a request, in characters."""
-        self.serves_snapshots = False
+        self.allows_one_phase = False
+        """Whether the node serves snapshots, and neither end has hooks that may expect each Prepare."""
         self._sender = sender
         self._silence = silence
         self._open = False
@@ -157,7 +158,7 @@ class Exchange:
                 handshake = await stream.recv_message()
                 if handshake is None:
                     raise ConnectionLost("the stream for batched transaction messages ended during its handshake")
-                self.serves_snapshots = handshake.serves_snapshots
+                self.allows_one_phase = handshake.serves_snapshots and not stream.has_message_hooks
                 self._open = True
                 await self._serve(stream, wanted)
         except OrbitError as error:

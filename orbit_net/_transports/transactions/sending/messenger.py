@@ -419,11 +419,11 @@ class Messenger(Openable):
         return posted
 
     def sole_host(self, actors: Iterable[AddressableReference]) -> tuple[NodeId, Exchange] | None:
-        """Return the node that is known to host all the actors, and the stream to it, if that has capacity."""
+        """Return the node that is known to host all the actors, and the stream to it, if that allows one phase."""
         node, *others = set(map(self._lookup.cached_owner, actors))
         if node is None or others or (exchange := self._exchanges.find(node)) is None:
             return None
-        return node, exchange
+        return (node, exchange) if exchange.allows_one_phase else None
 
     def responses_so_far(self, transaction_id: TransactionId) -> BroadcastResult:
         """Return the responses that a Prepare in flight has already got."""

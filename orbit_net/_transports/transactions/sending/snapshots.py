@@ -49,7 +49,7 @@ async def request_snapshot(
     """
     targets = list(map(TargetConverter.to_proto, actors))
     size = size_of_targets(targets)
-    if not exchange.serves_snapshots or size > exchange.largest:
+    if size > exchange.largest:
         return None
     message = TransactionMessageConverter.to_proto(Read(identity))
     request = ExchangeRequestProto(message=message, targets=targets, snapshot_limit=exchange.largest)

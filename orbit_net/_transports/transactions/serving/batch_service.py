@@ -304,10 +304,12 @@ class _Session:
 
     async def send_all(self, stream: ServerStream[ExchangeRequestsProto, ExchangeAnswersProto]) -> None:
         """Send the queued responses, as many per frame as fit."""
+        # A program's hooks may expect each Prepare, as to reject it.
+        allows_one_phase = isinstance(self._calls.participants, DurableParticipants) and not stream.has_message_hooks
         while True:
             while not (self._done or self._answers or self._handshake_due):
                 await self._more.wait()
-            serves_snapshots = self._handshake_due and isinstance(self._calls.participants, DurableParticipants)
+            serves_snapshots = self._handshake_due and allows_one_phase
             done, self._done, self._handshake_due = self._done, [], False
             answers = next_frame(self._answers, _FRAME)
             await stream.send_message(ExchangeAnswersProto(done, answers, serves_snapshots))
