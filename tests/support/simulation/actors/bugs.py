@@ -81,7 +81,7 @@ BUGS = {
         'await self._shutdown_step("on_deactivate", deactivate)',
         'await release(self.reference); await self._shutdown_step("on_deactivate", deactivate)',
         LINEARIZABLE,
-        seed=2,
+        seed=27,
     ),
     "the place of a deactivated actor is kept": Bug(
         Activation, "run", 'await self._shutdown_step("the release", partial(release, self.reference))', "pass"

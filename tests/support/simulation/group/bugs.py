@@ -48,7 +48,7 @@ BUGS = {
         Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False", seed=14
     ),
     "a recorded commit is resolved as aborted": Bug(
-        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=5
+        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=27
     ),
     "only the coordinator reports an outcome": Bug(
         GroupEngine,
