@@ -31,6 +31,7 @@ def simulate_hosted(seed):
             cluster.world.after(delay, cluster.clients.start_hosted_request, cluster.members["a"], ["Till/0", "Till/1"])
 
     with Cluster(seed, replace(Variant.of(seed), hosts={"Till": "a"}, pace=0.6, every=4.0, ambush=0.03)) as cluster:
+        cluster.clients._limit = lambda: None  # a vote timeout would select two phases
         start_request, cluster.clients.start_request = cluster.clients.start_request, start_requests
         cluster.run(60)
 

@@ -1,12 +1,15 @@
 """Deterministic simulation of two-phase commit."""
 
 import re
+from unittest import mock
 
 import pytest
 
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.core.participant import ParticipantCore
+from orbit_net.client import ClientStream
 from orbit_net.errors import TransactionAborted
+from orbit_net.server import ServerStream
 from orbit_net.transactions import TransactionConfig
 from support.mutation import Bug, mutate
 from support.simulation import InvariantViolation
@@ -46,7 +49,12 @@ def test_transaction_invariants_hold_under_simulated_faults(seed):
 
 def simulate_snapshots(seed):
     """Run a bank with streams, in which half of the operations are snapshots of one host."""
-    with Bank(seed, Variant(exchanges=True, pace=0.03, network=Conditions(spread=0.003))) as bank:
+    with (
+        # The simulation's hooks only watch. Those of a program would select two phases.
+        mock.patch.object(ClientStream, "has_message_hooks", False),
+        mock.patch.object(ServerStream, "has_message_hooks", False),
+        Bank(seed, Variant(exchanges=True, pace=0.03, network=Conditions(spread=0.003))) as bank,
+    ):
         bank.clients.add_kind(bank.clients.snapshot_of_one_host)
         bank.run(200)
         return bank
