@@ -11,6 +11,7 @@ from typing import Any
 
 from .repetitions import Samples
 from .sections import LOADS
+from .whole import embedded_rows
 
 Cell = Callable[[Samples, str], str]
 """Returns a column's text for a peer. Raises KeyError if that was not measured."""
@@ -100,8 +101,10 @@ Each protocol had four callers with TLS and four without. The test ran on loopba
 bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
 asyncio`.
 """
-_MAIN = ("transports", "expected", "warm-up", "typical", "raft", "raft-restart", "transactions")
+_MAIN = ("transports", "expected", "warm-up", "typical", "raft", "raft-restart", "transactions", "embedded")
 """The sections of the first page. They include cases in which a peer wins, and the page links to more of those."""
+_TRANSPOSED = ("embedded",)
+"""The sections with so many workloads that those are the rows."""
 _SIDES = ("cpu_us", "server_us")
 
 
@@ -143,6 +146,10 @@ def _relative(work: str, names: Sequence[str] = _SIDES, unit: str = " µs", per:
 
 def _lone_latency(samples: Samples, peer: str) -> str:
     return _medians([[1_000 / rate for rate in samples[peer]["one"]["rate"]]], _figure, " ms")
+
+
+def _cost_and_rate(work: str, samples: Samples, peer: str) -> str:
+    return f"{_value(work, ['total_us'])(samples, peer)}, {_figure(median(samples[peer][work]['rate']))}/s"
 
 
 def _rate_in(second: int, samples: Samples, peer: str) -> str:
@@ -637,6 +644,14 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         | {f"{title}, per second": _relative(work, ["rate"], "") for title, work in _TRANSFERS.items()}
         | {"1 caller, mean latency": _lone_latency},
     ),
+    "embedded": (
+        "The calls of an embedded node",
+        """Three `EmbeddedNode`s run in three processes, with default settings, and sync their logs to disk. Each cell
+        has the CPU time of all three for one call, and then the calls per second. That time includes the heartbeats.
+        The callers are tasks of the leader, except in the rows with hosted actors or invocations, where they are
+        those of one fixed node. An *own* actor is hosted on that node. The 1,000 rows are 75 kB of JSON.""",
+        {work: partial(_cost_and_rate, work) for work in embedded_rows.ROWS},
+    ),
     "postgres": (
         "Transactions between PostgreSQL databases",
         """A transaction updates one row in each of two databases of one server, through a service for each. A third
@@ -675,6 +690,8 @@ def section(name: str, samples: Samples) -> str:
         return ""
     repetitions = max(len(values) for peer in samples.values() for work in peer.values() for values in work.values())
     head = [f"n = {repetitions}", *columns]
+    if name in _TRANSPOSED:
+        head, *rows = map(list, zip(head, *rows, strict=True))
     return "\n\n".join([f"## {title}", re.sub("\n +", "\n", text), _table(head, rows)])
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from .isolation import inputs
+from .whole import embedded_rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,6 +302,12 @@ SECTIONS = {
         stretch=1.6,
         has_protos=True,
         max_repetitions=15,
+    ),
+    "embedded": Section(
+        tuple(embedded_rows.ROWS),
+        _loops("orbit_net", "benchmarks.whole.embedded", argument="embedded_orbit"),
+        stretch=1.6,
+        max_repetitions=7,
     ),
     "postgres": Section(
         ("one", "many", "hot"),

@@ -30,7 +30,8 @@ def commands(put: Callable[[str, str], Awaitable[object]], is_leader: Callable[[
     return {"many": partial(repeat, lambda writer: put(str(writer), _VALUE), 64), "role": role}
 
 
-async def _leader(nodes: list[Worker]) -> Worker:
+async def find_leader(nodes: list[Worker]) -> Worker:
+    """Wait for a node whose command ``role`` reports that it is the leader."""
     while True:
         for node in nodes:
             if ask(node, "role")["leader"]:
@@ -39,7 +40,7 @@ async def _leader(nodes: list[Worker]) -> Worker:
 
 
 async def _idle(nodes: list[Worker], seconds: float) -> Figures:
-    await _leader(nodes)
+    await find_leader(nodes)
     await anyio.sleep(_SETTLE)
     before, began = cpu(*nodes), perf_counter()
     await anyio.sleep(seconds)
@@ -47,7 +48,7 @@ async def _idle(nodes: list[Worker], seconds: float) -> Figures:
 
 
 async def _writes(nodes: list[Worker], seconds: float) -> Figures:
-    leader = await _leader(nodes)
+    leader = await find_leader(nodes)
     before = cpu(*nodes)
     figures = ask(leader, "many", seconds)
     return {"rate": figures["rate"], "total_us": (cpu(*nodes) - before) / figures["calls"]}
