@@ -23,7 +23,8 @@ _SPACE: Final = " \t\n\r"
 _CONVERTED_KEY: Final = re.compile(r'"[-0-9tfn](?:(?<=[-0-9])[0-9.e+-]*|rue|alse|ull)":')
 """Matches the JSON form of each key that is not a string. A value without such text needs no search.
 
-One character class after the quote rejects most strings twice as fast as four alternatives do.
+Such a key is a quoted number, ``true``, ``false`` or ``null``. The pattern has their first characters in one class,
+and then the rest of each, because that rejects most strings twice as fast as four whole alternatives do.
 """
 _BRACES_TO_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
 _NO_STRUCTURE: Final = bytes(byte for byte in range(256) if byte not in b'[]{}"')
