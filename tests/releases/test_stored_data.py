@@ -21,7 +21,7 @@ from orbit_net._transports.raft.sending.grpc_transport import address_tables
 from orbit_net._transports.transactions.core.records import Decided, Failed, Voted
 from orbit_net.client import Channel
 from orbit_net.directory import StaticNodeResolver
-from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.errors import ConfigurationError, StorageError, TransactionRefused
 from orbit_net.keyspace import KeyspaceServer, read_backup
 from orbit_net.model import AddressableReference, Int64Key, NodeCapabilities, NodeId, NodeInfo, NoKey, StringKey
 from orbit_net.node import NodeConfig
@@ -215,12 +215,25 @@ async def test_2pc_decision_logged_by_an_old_release_resolves_the_in_doubt_parti
     def balances():
         return [participant.state(account(name))["balance"] for name in ("alice", "bob", "carol")]
 
-    async with coordinator, participant, AsyncExitStack() as stack:
-        assert (balances(), participant.participants.in_doubt) == ([75, 125, 100], 1)
-        await connect(stack, resolver, coordinator, "Nothing")
+    async with participant, AsyncExitStack() as stack:
         await connect(stack, resolver, participant, "Account")
+        assert (balances(), participant.participants.in_doubt) == ([75, 125, 100], 1)
+        await stack.enter_async_context(coordinator)
+        await connect(stack, resolver, coordinator, "Nothing")
         await until(lambda: not participant.participants.in_doubt)
         assert balances() == [75, 125, 107]
+
+
+async def test_unwritten_actor_can_be_read_as_soon_as_the_resolver_lists_its_host(tmp_path):
+    resolver = StaticNodeResolver([])
+    folder = unpack("e08bf051", tmp_path) / "transactions" / "participant"
+    node = TransactionNode(NodeId("participant"), resolver, directory=folder)
+    node.register("Account", Balance())
+    async with node:
+        with pytest.raises(TransactionRefused, match="places 'Account' on no node"):
+            node.state(account("new"))
+        resolver.add(NodeInfo(node.node_id, "127.0.0.1", 1, NodeCapabilities(("Account",))))
+        assert node.state(account("new")) == 100
 
 
 def test_transaction_checkpoints_of_an_old_release_are_read_unchanged(tmp_path):

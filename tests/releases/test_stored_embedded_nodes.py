@@ -1,7 +1,6 @@
-"""The folders of three ``EmbeddedNode`` objects, which 0.12.0 left when it was killed, open whole.
+"""The folders of three ``EmbeddedNode`` objects, which a release left when it was killed, open whole.
 
-The group had made 10,500 writes, and so a snapshot. Each of 20 users had then paid for a seat, and one show was closed
-by storing ``null``.
+The group had made 10,500 writes, and so a snapshot. Each of 20 users had then paid for a seat, and one show was closed.
 """
 
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -32,8 +31,10 @@ PAYER = AddressableReference.of("Account", "user-0")
 STATES = {
     **{AddressableReference.of("Account", f"user-{number}"): 100 - number for number in range(20)},
     AddressableReference.of("Show", "opera"): {"seats": {str(number): "sold" for number in range(20)}},
-    AddressableReference.of("Show", "closed"): None,
 }
+CLOSED = AddressableReference.of("Show", "closed")
+CLOSED_STATES = {"798a1f5d": None, "e08bf051": {"closed": True}}
+"""The state of the closed show, by the commit that has written it."""
 
 
 class Counter:
@@ -70,7 +71,8 @@ async def read_and_write(folder, values, states):
 
 
 def test_folders_of_killed_nodes_keep_their_values_and_states_and_accept_writes(tmp_path):
-    """One test runs both event loops in turn, because the ports are fixed."""
-    unpack("798a1f5d-embedded", tmp_path)
-    anyio.run(read_and_write, tmp_path, VALUES, STATES, backend="asyncio")
-    anyio.run(read_and_write, tmp_path, VALUES | {"number": 1}, STATES | {PAYER: 105}, backend="trio")
+    """One test runs all data sets and both event loops in turn, because the ports are fixed."""
+    for commit, closed in CLOSED_STATES.items():
+        folder, states = unpack(f"{commit}-embedded", tmp_path / commit), STATES | {CLOSED: closed}
+        anyio.run(read_and_write, folder, VALUES, states, backend="asyncio")
+        anyio.run(read_and_write, folder, VALUES | {"number": 1}, states | {PAYER: 105}, backend="trio")

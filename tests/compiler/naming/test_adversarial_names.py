@@ -19,6 +19,7 @@ from orbit_net.cli import main
 from orbit_net.compiler import compile_protos, write
 from orbit_net.compiler.frontend.tree import camel_case
 from support.google_classes import Generated, compare, fill
+from support.releases import COMMITS, LAST
 
 pytestmark = pytest.mark.slow
 
@@ -136,7 +137,7 @@ def _public_names(text):
 
 
 def test_regenerating_the_protos_of_the_last_release_changes_no_name(tmp_path):
-    with tarfile.open(Path(__file__).parents[2] / "releases" / "generated-798a1f5d.tar.gz") as archive:
+    with tarfile.open(Path(__file__).parents[2] / "releases" / f"generated-{COMMITS[LAST]}.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     out = tmp_path / "generated"
     before = {path: _public_names(path.read_text("utf-8")) for path in (out / "shop").rglob("*.py")}
