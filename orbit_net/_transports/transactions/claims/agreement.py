@@ -42,7 +42,7 @@ from orbit_net.errors import ConfigurationError, OrbitError, RpcError, StorageEr
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
     from pathlib import Path
 
     from orbit_net._transports.transactions.claims.peers import ListedPeers
@@ -191,9 +191,11 @@ class Agreement:
             raise ConfigurationError(objection)
         if self._host.types or self._peers.is_fixed:
             await self._advance(is_opening=True)
-        start_shared(self._host.driver.tasks, self._run)
+        # Subscribe here: the program may change the resolver, and read a state, before the task's first step.
+        start_shared(self._host.driver.tasks, self._run, self._subscribe())
 
-    async def _run(self) -> None:
+    def _subscribe(self) -> Callable[[], None]:
+        """Have each change of the resolver outdate the plan. Returns a function that unsubscribes."""
         call_soon = loop_caller()  # nodes on several threads may share the resolver
 
         def on_change(node: NodeId, status: NodeStatus) -> None:
@@ -203,6 +205,9 @@ class Agreement:
 
         unsubscribe = self._peers.resolver.subscribe(on_change)
         self._planned_types = -1
+        return unsubscribe
+
+    async def _run(self, unsubscribe: Callable[[], None]) -> None:
         try:
             while self.failure is None:
                 await self._pause_between_rounds()
