@@ -117,7 +117,7 @@ class GroupMember(MemberDuties):
 
     async def _enable_if_founder(self) -> None:
         """Enable system entries while all members are up, as that needs. An older group waits for their first use."""
-        with suppress(OrbitError):  # a member runs 0.12.0, or Raft has stopped
+        with suppress(OrbitError):  # a member is down, or Raft has stopped
             await self.node.wait_until(lambda: self.node.get_leader() is not None, inf)
             if self.node.is_leader():
                 await self.system.wait_usable(CONFIG.proposal_timeout)

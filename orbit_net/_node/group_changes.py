@@ -90,8 +90,7 @@ class ForwardedChanges:
     def _error_of(self, error: GRPCError) -> Exception:
         """Return the error of Raft's interface for a failure of the route."""
         leader = self._raft.get_leader()
-        # A leader of an earlier release does not have the method.
-        if (error.status, error.message) in (NO_LEADER, LEADER_CHANGED) or error.status is Status.UNIMPLEMENTED:
+        if (error.status, error.message) in (NO_LEADER, LEADER_CHANGED):
             return not_leader(None if leader is None else str(leader))
         if error.status is Status.INVALID_ARGUMENT:
             return ConfigurationError(error.message)
