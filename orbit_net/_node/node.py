@@ -25,7 +25,7 @@ from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.operator_service import EmbeddedOperatorService
 from orbit_net._node.peer_check import check_peer
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
-from orbit_net._node.topology import read_topology
+from orbit_net._node.topology import ONLY_VOTERS, read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
 from orbit_net._transports.common.auth.exposure import is_secured, require_loopback
@@ -81,7 +81,8 @@ class EmbeddedNode(Openable):
             this node, on one port. They have no ``state_machine``, and can host only a ``PostgresParticipant``. They
             also start while the database is down.
         participants: The transaction participant of each actor type. The ``voters`` replicate the states of each
-            built-in one that has no host, which then survive the loss of any minority of them.
+            built-in one that has no host, which then survive the loss of any minority of them. ``None`` retires a
+            type: its states are kept and not served. No new type is served while a former one is not listed.
         hosts: The node that alone stores a type, or several that share its actors. It must be the same on all nodes.
             Without this argument, a node without peers hosts all its participants.
         state_machine: Makes the ``voters`` a Raft group that replicates it. Each of them accepts writes and reads.
@@ -110,7 +111,7 @@ class EmbeddedNode(Openable):
         *,
         data: str | PathLike[str] | None = None,
         shared_log: str | None = None,
-        participants: Mapping[str, Behaviour | PostgresParticipant] | None = None,
+        participants: Mapping[str, Behaviour | PostgresParticipant | None] | None = None,
         hosts: Mapping[str, str | Collection[str]] | None = None,
         state_machine: StateMachine | IncrementalStateMachine | None = None,
         voters: Collection[str] | None = None,
@@ -134,7 +135,7 @@ class EmbeddedNode(Openable):
                 f"no node hosts {topology.replicated_types[0]!r}, and one with shared_log cannot replicate it: pass "
                 "the same hosts to all nodes"
             )
-        self._participants = participants or {}
+        self._participants = {name: each for name, each in (participants or {}).items() if each is not None}
         storage = _storage_of(data, shared_log, has_raft=has_raft, has_transactions=has_transactions, replaces=replaces)
         if has_transactions or (has_raft and topology.others):
             check_identifies_nodes(security)
@@ -226,7 +227,10 @@ class EmbeddedNode(Openable):
     def transactions(self) -> TransactionNode:
         """The node's coordinator and participants. Raises :class:`ConfigurationError` if it has none."""
         if self._transactions is None:
-            raise ConfigurationError(f"{self._topology.own} runs no transactions: pass participants= or hosts=")
+            remedy = "pass participants= or hosts="
+            if not self._topology.is_voter:
+                remedy = f"pass hosts= to use hosted actor types. It is no voter, and {ONLY_VOTERS}"
+            raise ConfigurationError(f"{self._topology.own} runs no transactions: {remedy}")
         return self._transactions
 
     @property
@@ -273,14 +277,20 @@ class EmbeddedNode(Openable):
             secure = "pass security=ClusterSecurity(secret=ClusterSecret(...))"
             await require_loopback(self._listen, secure=secure, declare="pass insecure=True")
         if self._folder is not None:
-            has_logs = self._transactions is not None or self._group is not None
-            await run_to_completion(partial(self._folder.check, has_logs=has_logs))
+            await run_to_completion(self._check_folder, self._folder)
         if self._transactions is not None:
             await self._transactions.open()
         if self._replication is not None:
             await self._replication.placement.check()
         if self._group is not None:
             await self._group.open()
+
+    def _check_folder(self, folder: DataFolder) -> None:
+        folder.check(has_logs=self._transactions is not None or self._group is not None)
+        if self._transactions is not None:
+            from orbit_net._node.renamed_types import check_not_renamed  # noqa: PLC0415 - only if used
+
+            check_not_renamed(self._topology, self._participants, folder)
 
     async def _start_listening(self) -> None:
         await self._operator.open()
@@ -311,7 +321,7 @@ class EmbeddedNode(Openable):
             self._tasks.start_soon(self._follow_readiness)
 
     def _start_replication(self, replication: Replication) -> None:
-        self._operator.closed_types = replication.engine.actors.closed
+        self._operator.type_warnings = replication.placement.warnings
         if self._lone_group is None:
             self._tasks.start_soon(self._stop_on_failure, replication.placement.run)
             self._tasks.start_soon(replication.engine.run)

@@ -16,7 +16,7 @@ from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, NodePhas
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
     from orbit_net._node.group import GroupMember
     from orbit_net._node.group_services import GroupServices
@@ -44,7 +44,7 @@ class EmbeddedOperatorService(CommonOperatorService):
     Attributes:
         members: The nodes of the cluster.
         group_services: The services of its Raft group, if it has one.
-        closed_types: For each replicated type that refuses transactions, the reason.
+        type_warnings: Returns the warnings about replicated actor types.
         is_stopping: Set it when the node starts to shut down.
     """
 
@@ -60,7 +60,7 @@ class EmbeddedOperatorService(CommonOperatorService):
         super().__init__(topology.own, self.members.includes, self.members.addresses, security)
         # A program may secure only its clients, as with TLS alone. Those behind a local proxy are no operators.
         self._trusts_loopback = security is None or security.trust_loopback is True
-        self.closed_types: Mapping[str, str] = {}
+        self.type_warnings: Callable[[], list[str]] = list
         self.is_stopping = False
         self._topology = topology
         self._transactions = transactions
@@ -98,7 +98,7 @@ class EmbeddedOperatorService(CommonOperatorService):
             phase=NodePhase.DRAINING if self.is_stopping else NodePhase.SERVING,
             not_ready=[] if is_ready else [self._why_not_ready()],
             serves=is_ready,
-            warnings=[*current_pacer().warnings(), *(self._closed_types() if is_ready else ())],
+            warnings=[*current_pacer().warnings(), *(self.type_warnings() if is_ready else ())],
             members=[MemberReport(node_id=node.key, address=at, status="ACTIVE") for node, at in addresses.items()],
             transactions=None if self._transactions is None else TransactionReport(),
             embedded=True,
@@ -109,9 +109,6 @@ class EmbeddedOperatorService(CommonOperatorService):
         if self.group_services is not None:
             report.raft = self.group_services.report(addresses, is_ready=is_ready)
         return report
-
-    def _closed_types(self) -> list[str]:
-        return [f"refuses transactions on {name!r}: {reason}" for name, reason in self.closed_types.items()]
 
     def problem(self) -> str:
         """Return why the node is not ready, or nothing if it is."""

@@ -75,7 +75,9 @@ class Replication:
         messenger.state_in_group = engine.state_in_group
         self.engine = engine
         host = host_of(node.participants)
-        self.placement = GroupPlacement(actors, topology, topology.voters, client, claims.record, host)
+        self.placement = GroupPlacement(
+            actors, topology, topology.voters, client, claims.record, host, retired=topology.retired_types
+        )
         claims.record.expect_in_group(topology.replicated_types)
         claims.replicated_types = topology.replicated_types
         claims.moving_types = lambda: self.placement.moving

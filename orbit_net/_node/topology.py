@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Any
+from typing import Any, Final
 
 from orbit_net._base.validation import instance, invalid_argument, several
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_address
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
+
+ONLY_VOTERS: Final = (
+    "only the voters can use a replicated actor type. Another process must call a voter, through that voter's invoke= "
+    "with connect(), or through a gRPC service of your own"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +27,13 @@ class Topology:
     voters: tuple[NodeId, ...]
     hosts: Mapping[str, tuple[NodeId, ...]]
     replicated_types: tuple[str, ...] = ()
+    retired_types: tuple[str, ...] = ()
     is_fixed: bool = True
+
+    @property
+    def is_voter(self) -> bool:
+        """Whether this node is among the voters."""
+        return self.own in self.voters
 
     @property
     def others(self) -> list[NodeId]:
@@ -33,6 +44,17 @@ class Topology:
     def hosted_types(self) -> list[str]:
         """The actor types that this node hosts."""
         return [actor_type for actor_type, nodes in self.hosts.items() if self.own in nodes]
+
+    def why_no_host(self, actor_type: str) -> str | None:
+        """Return why this node cannot use an actor type, if its arguments show a cause."""
+        if actor_type in self.retired_types:
+            return f"the actor type {actor_type!r} is retired on {self.own}: to use its states, pass its participant"
+        if actor_type in self.hosts or self.is_voter:
+            return None
+        return (
+            f"{actor_type!r} is not in the hosts of {self.own}, which is no voter. If the type is hosted, add it "
+            f"there. Otherwise, {ONLY_VOTERS}"
+        )
 
     async def target_of(self, peer: NodeId) -> str:
         """Return a peer's channel target."""
@@ -47,17 +69,19 @@ def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: 
         raise invalid_argument("name", name, f"one of the peers, {_listed(peers)}")
     voting = _nodes("voters", list(peers) if voters is None else voters, peers)
     placed = _hosts(name, peers, hosts, participants)
-    replicated = tuple(sorted(set(participants or ()) - set(placed)))
+    unplaced = sorted(set(participants or ()) - set(placed))
+    replicated = tuple(actor_type for actor_type in unplaced if participants[actor_type] is not None)
+    retired = tuple(actor_type for actor_type in unplaced if participants[actor_type] is None)
     if voters is not None:
         _check_voter(name, replicated, is_voter=NodeId(name) in voting, has_machine=has_machine)
-    return Topology(NodeId(name), addresses, voting, placed, replicated)
+    return Topology(NodeId(name), addresses, voting, placed, replicated, retired)
 
 
 def _check_voter(name: str, replicated: tuple[str, ...], *, is_voter: bool, has_machine: bool) -> None:
     if replicated and not is_voter:
         raise ConfigurationError(
-            f"{replicated[0]!r} has no host, so only the voters can use it: add {name} to voters, give that type a "
-            f"host, or omit it from the participants of {name}"
+            f"{name} is no voter, and cannot have the participant of {replicated[0]!r}, which has no host: "
+            f"{ONLY_VOTERS}. Or add {name} to voters, or give the type a host"
         )
     if is_voter is not (has_machine or bool(replicated)):
         remedy = "pass state_machine, or drop it from voters" if is_voter else "add it to voters, or omit state_machine"
@@ -107,13 +131,13 @@ def _hosts(name: str, peers: Collection[str], hosts: Any, participants: Any) -> 
     for argument, given in (("participants", participants), ("hosts", hosts)):
         if given is not None and not (isinstance(given, Mapping) and all(isinstance(key, str) for key in given)):
             raise invalid_argument(argument, given, "a dict whose keys are the names of actor types", secret=True)
-    participants = participants or {}
+    served = [actor_type for actor_type, participant in (participants or {}).items() if participant is not None]
     if hosts is None:
-        hosts = dict.fromkeys(participants, name) if len(peers) == 1 else {}
+        hosts = dict.fromkeys(served, name) if len(peers) == 1 else {}
     placed = {actor_type: _nodes(f"hosts[{actor_type!r}]", names, peers) for actor_type, names in hosts.items()}
     for actor_type, nodes in placed.items():
         if not nodes:
             raise ConfigurationError(f"no node hosts {actor_type!r}: name one, or omit it from hosts to replicate it")
-        if NodeId(name) in nodes and actor_type not in participants:
+        if NodeId(name) in nodes and actor_type not in served:
             raise ConfigurationError(f"the node {name} hosts {actor_type!r}: add that type to its participants")
     return placed

@@ -31,7 +31,7 @@ def assemble_transactions(
     has_group: bool,
 ) -> tuple[TransactionNode, Agreement]:
     """Return the components of a node whose ``storage`` is a folder, or the connection string of a shared log."""
-    resolver = resolver_of(topology.hosts, topology.addresses)
+    resolver = resolver_of(topology.hosts, topology.addresses, topology.why_no_host)
     if isinstance(storage, str):
         node = TransactionNode(topology.own, resolver, shared_log=storage, security=security)
         _tolerate_outage_at_start(node)

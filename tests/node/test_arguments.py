@@ -53,7 +53,7 @@ MISTAKES = {
     "database without a host": ({"participants": {"Db": DATABASE}}, "no node hosts 'Db'"),
     "replicated function": ({"participants": {"Account": print}}, "a Behaviour"),
     "replicas without a folder": ({"participants": {"Account": Amount()}, "data": None}, "pass data="),
-    "replica of no voter": ({"participants": {"Account": Amount()}, "voters": ["b"]}, "only the voters can use it"),
+    "replica of no voter": ({"participants": {"Account": Amount()}, "voters": ["b"]}, r"a voter.*connect\(\)"),
     "replica and shared log": (
         {"participants": {"Account": Amount()}, "data": None, "shared_log": URL},
         "cannot replicate it",

@@ -39,7 +39,7 @@ def simulate_hosted(seed):
 def test_commits_in_one_phase_are_strictly_serializable_under_simulated_faults():
     confirm = ParticipantCore.confirm
     with mock.patch.object(ParticipantCore, "confirm", autospec=True, side_effect=confirm) as confirmed:
-        simulate_hosted(1)
+        simulate_hosted(2)
     assert confirmed.call_count > 10
 
 

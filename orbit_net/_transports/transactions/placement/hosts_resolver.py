@@ -2,31 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.validation import invalid_argument, several
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net._transports.common.directory.static import StaticNodeResolver
 from orbit_net._transports.common.wal.folders import transaction_folder
-from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+
+if TYPE_CHECKING:
+    from orbit_net.errors import AddressableNotFound
 
 _UNUSED: Final = TcpAddress("localhost", 1)
 """The address of each node in a move. Only its name decides which actors a node gets."""
 
 
 class FixedResolver(StaticNodeResolver):
-    """A list that is complete from the start and the same on all nodes, and that places every actor."""
+    """A list that is complete from the start and the same on all nodes, and that places every actor.
+
+    ``why_no_host`` returns why the node cannot use an actor type that has no host, if it knows a specific cause.
+    """
+
+    def __init__(self, nodes: Iterable[NodeInfo], why_no_host: Callable[[str], str | None]) -> None:
+        super().__init__(nodes)
+        self._why_no_host = why_no_host
+
+    def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
+        return super()._nowhere(reference, self._why_no_host(reference.addressable_type) or reason)
 
 
-def resolver_of(hosts: Mapping[str, Collection[NodeId]], addresses: Mapping[NodeId, TcpAddress]) -> StaticNodeResolver:
+def resolver_of(
+    hosts: Mapping[str, Collection[NodeId]],
+    addresses: Mapping[NodeId, TcpAddress],
+    why_no_host: Callable[[str], str | None] = lambda actor_type: None,
+) -> StaticNodeResolver:
     """Return a resolver that lists each node of ``addresses``, with the actor types that ``hosts`` gives it."""
     nodes = []
     for node, address in addresses.items():
         types = tuple(actor_type for actor_type, its_hosts in hosts.items() if node in its_hosts)
         nodes.append(NodeInfo(node, address.host, address.port, NodeCapabilities(types)))
-    return FixedResolver(nodes)
+    return FixedResolver(nodes, why_no_host)
 
 
 def arguments_for_hosts(

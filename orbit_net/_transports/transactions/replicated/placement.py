@@ -3,6 +3,9 @@
 A type that is new to the group needs a response from every peer. None may host it, and each former host in any peer's
 record must have moved its states. A host does that at its start, after :func:`replicate_states` has marked its folder.
 Each member then records the group as the type's host, and so objects to any node that claims the type later.
+
+A new type may also be an old one under another name. So it stays closed while the group has states of a type that the
+program lists neither with a participant nor as retired. Nothing is stored about a retirement, so a rollback ends it.
 """
 
 from __future__ import annotations
@@ -20,7 +23,9 @@ from orbit_net._base.log.escape import printable
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.strict_json import write_json
 from orbit_net._transports.transactions.core.records import REMOVED, Stored
+from orbit_net._transports.transactions.placement.retired import remedy_for_unlisted
 from orbit_net._transports.transactions.replicated.rows import moved_row, type_row
+from orbit_net._transports.transactions.replicated.unlisted import UnlistedTypes
 from orbit_net._transports.transactions.storage.disk import local_directory
 from orbit_net._transports.transactions.storage.hosts import GROUP
 from orbit_net._transports.transactions.storage.marks import HOSTS, REPLICATING, read_mark, write_mark
@@ -60,6 +65,7 @@ class GroupPlacement:
         client: Calls the peers.
         record: Its record of each type's hosts.
         host: Its hosted participants, whose vote log may have states of those types.
+        retired: The types whose states stay in the group, although the program no longer has their participant.
     """
 
     def __init__(
@@ -70,6 +76,8 @@ class GroupPlacement:
         client: ClaimClient,
         record: ClaimRecord,
         host: ParticipantHost,
+        *,
+        retired: Collection[str],
     ) -> None:
         self._actors = actors
         self._group = actors.group
@@ -79,6 +87,7 @@ class GroupPlacement:
         self._client = client
         self._record = record
         self._host = host
+        self._unlisted = UnlistedTypes(actors.group, [*actors.types, *retired])
         self.moving: set[str] = set()
         """The types whose states this node is to move into the group."""
         self._round = anyio.Lock()
@@ -111,12 +120,23 @@ class GroupPlacement:
         while True:
             await self.advance()
             if not self._actors.closed:
-                return
+                break
             if self._group.is_usable and self._warnings.count(anyio.current_time()):  # Raft reports a missing leader
                 for actor_type, reason in self._actors.closed.items():
                     _log.warning("%s refuses transactions on %r: %s", self._own, actor_type, reason)
             await anyio.sleep(pause)
             pause = min(2 * pause, _MAX_PAUSE)
+        if self._actors.types:  # otherwise no round has brought the replica up to date
+            await self._unlisted.search()
+            for warning in self.warnings():
+                _log.warning("%s %s", self._own, warning)
+
+    def warnings(self) -> list[str]:
+        """Return what an operator must know about the closed types, and about states that no participant serves."""
+        texts = [f"refuses transactions on {name!r}: {reason}" for name, reason in self._actors.closed.items()]
+        if not texts and (unlisted := self._unlisted.found):
+            texts.append(f"does not serve all stored states: {_describe_unlisted(unlisted)}")
+        return texts
 
     async def advance(self) -> None:
         """Open the types for which no peer has to change anything. Raises like :meth:`run`."""
@@ -159,10 +179,21 @@ class GroupPlacement:
         for actor_type in types:
             obstacles = [self._former_host_obstacle(actor_type, self._own, judge.recorded_hosts(actor_type))]
             obstacles += [self._obstacle(actor_type, *each) for each in sorted(descriptions.items())]
-            if (obstacle := next(filter(None, obstacles), None)) is not None:
+            obstacle = next(filter(None, obstacles), None) or await self._unlisted_obstacle(actor_type)
+            if obstacle is not None:
                 self._actors.closed[actor_type] = printable(obstacle)
             elif not self._is_open(actor_type):
                 await self._group.submit(("open", actor_type), None, _TIMEOUT)
+
+    async def _unlisted_obstacle(self, actor_type: str) -> str | None:
+        """Return why a type that all voters replicate may be a renamed one."""
+        if any(self._has_moved(actor_type, str(peer)) for peer in self._peers.addresses):
+            return None  # it has the states of its former hosts
+        if not self._unlisted.found:
+            await self._group.read_index(_TIMEOUT)  # a voter may have run the old program since the round has started
+            await self._unlisted.search()
+        unlisted = self._unlisted.found
+        return f"it is new, and {_describe_unlisted(unlisted)}" if unlisted else None
 
     def _obstacle(self, actor_type: str, peer: NodeId, description: NodeDescription | OrbitError | None) -> str | None:
         if isinstance(description, OrbitError):
@@ -228,3 +259,10 @@ class GroupPlacement:
             await run_to_completion(partial(write_mark, self._mark, sorted(self.moving - {actor_type}) or None))
             self.moving.discard(actor_type)
         self._actors.open(actor_type)
+
+
+def _describe_unlisted(actor_types: Collection[str]) -> str:
+    names = ", ".join(map(repr, actor_types))
+    return (
+        f"the Raft group has states of {names}, for which there is no participant. {remedy_for_unlisted(actor_types)}"
+    )

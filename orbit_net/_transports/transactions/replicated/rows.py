@@ -18,6 +18,12 @@ def state_row(actor_type: str, key: str) -> str:
     return f"{STATE}{len(actor_type)}/{actor_type}/{key}"
 
 
+def type_of_state(row: str) -> str:
+    """Return the actor type in a result of :func:`state_row`."""
+    length, _, rest = row.removeprefix(STATE).partition("/")
+    return rest[: int(length)]
+
+
 def type_row(actor_type: str) -> str:
     """Return the row that exists once the group has all states of an actor type."""
     return TYPE + actor_type
