@@ -49,8 +49,6 @@ if TYPE_CHECKING:
 
 _LONGEST_OWNER: Final = 4_096
 """Maximum size of an owner's node ID in bytes."""
-_ADDS_OFFSET: Final = b"\xc0\x3e\x01"
-"""Ends a node's record, as field 1000. A peer of 0.12.0 adds no offset to fencing tokens while a record lacks it."""
 _EQUAL: Final = CompareCompareResult.EQUAL
 
 
@@ -146,7 +144,7 @@ def write_member(key: bytes, info: NodeInfo, lease: int, *, held: int) -> TxnReq
     # A key without a lease also has lease 0, so test for absence by its create revision.
     if not held:
         compare = Compare(result=_EQUAL, target=CompareCompareTarget.CREATE, key=key, create_revision=0)
-    put = RequestOp(request_put=PutRequest(key=key, value=encode_node(info) + _ADDS_OFFSET, lease=lease))
+    put = RequestOp(request_put=PutRequest(key=key, value=encode_node(info), lease=lease))
     return TxnRequest(compare=[compare], success=[put], failure=[_read(key)])
 
 

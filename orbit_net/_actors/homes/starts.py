@@ -7,7 +7,7 @@ recorded of the other. A node that lacks a recorded start is on an older copy.
 A node first collects these reports, and announces only if none contradicts it. Otherwise a peer that has missed the
 later start would record the copy's, and then contradict the current folder.
 
-The starts are no part of the record of homes, which 0.12.0 must be able to read, nor of a backup.
+The starts are no part of the record of homes, nor of a backup.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class StartsReport:
-    """What one node tells another; see ``Starts`` in homes.proto. That of 0.12.0 is empty."""
+    """What one node tells another; see ``Starts`` in homes.proto."""
 
     log_id: int = 0
     announced: tuple[int, ...] = ()

@@ -13,7 +13,6 @@ from orbit_net._rpc.overload.limits import Outcome, WaitLimit, has_timed_out, ki
 from orbit_net._transports.streams.fault import Fault, rejection
 from orbit_net._transports.streams.inbound_request import Received, dropped
 from orbit_net._transports.streams.pending_invocation import AwaitedInvocation
-from orbit_net._transports.streams.reply_to import SHED
 from orbit_net.model import Failure
 
 if TYPE_CHECKING:
@@ -26,7 +25,9 @@ if TYPE_CHECKING:
 
 
 _LATE: Final = Failure("the caller's deadline expired before the method started")
-OVERLOADED: Final = rejection(Fault.SHED, SHED)
+OVERLOADED: Final = rejection(
+    Fault.SHED, "the actor or its node is overloaded: the invocation was not executed, and is safe to retry"
+)
 
 
 class Turn(NamedTuple):

@@ -631,7 +631,7 @@ class Call:
             outcome = outcome_by(stream, self.attempt_deadline)
             status, pushback, transparent = outcome.status, read_pushback(stream.trailers), False
             # A pool retries by default, and on the same server.
-            was_shed = self.pooled is not None and reports_overload(stream.trailers, outcome.message)
+            was_shed = self.pooled is not None and reports_overload(stream.trailers)
             if was_shed and not self._retries.after_shedding.take(self._timers.now()):
                 return False
         if status is Status.OK or not (transparent or self._back_off(status, pushback)):

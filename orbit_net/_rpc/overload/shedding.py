@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.http2.header_block import HeaderBlock
 
 SHED: Final = "the server is overloaded: the call was not executed, and is safe to retry"
-"""The status message. The pools of 0.12.0 recognise it, and its servers send no other sign of overload."""
+"""The status message of a call that was shed."""
 
 SHED_STATUSES: Final = (Status.RESOURCE_EXHAUSTED, Status.UNAVAILABLE)
 
@@ -97,11 +97,9 @@ def was_refused(trailers: HeaderBlock | None) -> bool:
     return trailers is not None and trailers.get(OVERLOADED) is not None
 
 
-def reports_overload(trailers: HeaderBlock | None, message: str | None) -> bool:
-    """Return whether a call that has ended with these trailers and this status message was shed."""
-    if trailers is not None and (value := trailers.get(OVERLOADED)) is not None:
-        return value == b"1"
-    return message is not None and message.startswith(SHED)  # a server of 0.12.0
+def reports_overload(trailers: HeaderBlock | None) -> bool:
+    """Return whether a call that has ended with these trailers was shed."""
+    return trailers is not None and trailers.get(OVERLOADED) == b"1"
 
 
 @lru_cache(maxsize=64)

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.security")
 
-OTHER_CLUSTER: Final = "the two nodes have different cluster IDs"
-"""The message of the PERMISSION_DENIED for a member of another cluster. Keep it: 0.12.0 knows only this text."""
 _REASON: Final = "orbit-raft-reason"
 """The trailer that has the code of a rejection."""
 _OTHER_CLUSTER_CODE: Final = "other-cluster"
@@ -169,7 +167,7 @@ class PeerAuthenticator:
             # Also with security: a node that has proved its name can still have the log of another cluster.
             if not cluster_id.may_be_superseded(number):
                 call.trailing_metadata = {**call.trailing_metadata, _REASON: _OTHER_CLUSTER_CODE}
-                raise self.gate.refusal(call.peer, OTHER_CLUSTER)
+                raise self.gate.refusal(call.peer, "the two nodes have different cluster IDs")
         elif reason is None and self.security is not None:
             return None
         substitute = None if self.security is not None else self._substitute(message, known=reason is None)
@@ -246,14 +244,7 @@ class PeerAuthenticator:
 
 def is_from_other_cluster(error: BaseException) -> bool:
     """Return whether a call has failed because the peer rejects this node's cluster ID."""
-    if not isinstance(error, RpcError):
-        return False
-    return (error.trailing_metadata.get(_REASON) or _reason_of_0_12(error)) == _OTHER_CLUSTER_CODE
-
-
-def _reason_of_0_12(error: RpcError) -> str | None:
-    """Return the code for a rejection by a peer of 0.12.0, which sends only a text."""
-    return _OTHER_CLUSTER_CODE if error.message == OTHER_CLUSTER else None
+    return isinstance(error, RpcError) and error.trailing_metadata.get(_REASON) == _OTHER_CLUSTER_CODE
 
 
 def _number(text: Any) -> int:

@@ -1,7 +1,7 @@
 """Classifies the responses that affect the retries and the route of an actor invocation.
 
-A response carries the name of its :class:`Fault` as a code, so those names are part of the wire protocol. A node of
-0.12.0 sends no code, and drops it from a response that it forwards. Only then does the text decide, in one function.
+A response carries the name of its :class:`Fault` as a code, so those names are part of the wire protocol.
+The text of a response decides nothing.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._transports.common.model.message import ClassifiedFailure, CodedFailure
-from orbit_net._transports.streams.reply_to import BLOCKED, LINK_FULL, LOST, NOT_JOINED, SHED, TIMED_OUT, UNDRAINED
+from orbit_net._transports.streams.reply_to import BLOCKED, LOST, TIMED_OUT
 from orbit_net.errors import ConnectionLost
 from orbit_net.model import Failure, InvocationFailure
 
@@ -71,40 +71,15 @@ def classify(response: Content | None, source: NodeId | None = None) -> Fault | 
         return None
     if response.platform != LOST:
         return Fault.TIMED_OUT if response.platform == TIMED_OUT else None
-    if isinstance(response, ClassifiedFailure) and response.reason:
-        reason = response.reason
-    else:
-        reason, _ = _reason_from_0_12(response)
-    return Fault.BLOCKED if reason == Fault.BLOCKED.name else Fault.LOST
+    if isinstance(response, ClassifiedFailure) and response.reason == Fault.BLOCKED.name:
+        return Fault.BLOCKED
+    return Fault.LOST
 
 
 def _of_rejection(response: Failure, source: NodeId | None) -> Fault:
-    if isinstance(response, CodedFailure):
-        reason, node = response.reason, response.node
-    else:
-        reason, node = _reason_from_0_12(response)
-    fault = _REJECTIONS.get(reason)
-    if fault is None:
+    if not isinstance(response, CodedFailure) or response.reason not in _REJECTIONS:
         return Fault.FULL if response.full else Fault.UNDELIVERED
-    if fault is Fault.NOT_JOINED and node != str(source):
+    fault = _REJECTIONS[response.reason]
+    if fault is Fault.NOT_JOINED and response.node != str(source):
         return Fault.HOP_NOT_JOINED
     return fault
-
-
-def _reason_from_0_12(response: Failure | InvocationFailure) -> tuple[str, str]:
-    """Return the reason and the node of a response that has no code, as far as its text has them."""
-    text = response.description
-    if isinstance(response, InvocationFailure):
-        if text == BLOCKED:
-            return Fault.BLOCKED.name, ""
-    elif response.full:
-        if text == SHED:
-            return Fault.SHED.name, ""
-        if text.startswith(LINK_FULL):
-            return Fault.LINK_FULL.name, ""
-    elif text.endswith(UNDRAINED):
-        return Fault.HOP_FAILED.name, ""
-    elif NOT_JOINED in text:
-        node, _, _ = text.partition(NOT_JOINED)
-        return Fault.NOT_JOINED.name, node
-    return "", ""

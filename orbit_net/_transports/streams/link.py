@@ -33,7 +33,6 @@ from orbit_net._transports.streams.pending_invocation import (
     RelayedInvocation,
     oversize,
 )
-from orbit_net._transports.streams.reply_to import LINK_FULL, UNDRAINED
 from orbit_net._transports.streams.settings import LinkSettings, secured
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import (
@@ -457,7 +456,7 @@ class Link(Openable):
         # Waiting would block the session's reader, and so all of that node's requests. The sender retries instead.
         greedy = self._is_greedy(pending.client)
         if greedy or self._admission.waiting or not self._in_flight.has_room(pending.size):
-            description = f"{LINK_FULL}{self._name} is full ({len(self._in_flight)} requests)"
+            description = f"the link to {self._name} is full ({len(self._in_flight)} requests)"
             pending.answer(rejection(Fault.LINK_FULL, description))
             return
         pending.timer = self._timers.add(pending.until, pending)
@@ -561,7 +560,7 @@ class NodeLink(Link):
 
     def retire_failed(self) -> None:
         """Close the link like :meth:`retire`, and report in the errors that the peer has failed."""
-        self._retire(HopFailed(f"{self._name}{UNDRAINED}"))
+        self._retire(HopFailed(f"{self._name} has stopped without draining"))
 
     def _fail_unsent(self, reason: OrbitError) -> None:
         super()._fail_unsent(reason)

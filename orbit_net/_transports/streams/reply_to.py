@@ -39,22 +39,8 @@ CONFLICT: Final = "orbit_net: transaction conflict"
 ABORTED: Final = "orbit_net: transaction aborted"
 """The platform of a transaction that was aborted because one of its calls failed."""
 
-# Nodes of 0.12.0 send and recognise the following texts instead of codes: see fault.py.
-
-SHED: Final = "the actor or its node is overloaded: the invocation was not executed, and is safe to retry"
-"""The description of a ``Failure`` for an invocation that could not finish before its deadline."""
-
-LINK_FULL: Final = "the link to "
-"""The start of the description of a full ``Failure`` that comes from a forwarding node, not from the actor's."""
-
-UNDRAINED: Final = " has stopped without draining"
-"""The end of the description of a ``Failure`` from a forwarding node whose next hop has failed."""
-
-NOT_JOINED: Final = " cannot look up actors: "
-"""Stands between a node's ID and the cause, in a ``Failure`` from a node that is not in the actor directory."""
-
 BLOCKED: Final = "the method blocked the event loop until its node lost its lease"
-"""The description of a LOST invocation that may stop the next node too."""
+"""The description of a LOST invocation that may stop the next node too. Stored reminders have it as their error."""
 
 
 class ReplyTo(Protocol):

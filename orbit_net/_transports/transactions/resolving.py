@@ -96,7 +96,7 @@ class Resolution:
             raise TransactionRefused(
                 f"{len(unknown)} of {len(in_doubt)} transactions stay in doubt. {_names(peers)} cannot know whether it "
                 f"has committed {identity}: its history is too short, its participants are written by hand, or it "
-                "runs Orbit-RS or a release before 0.13.0. Find the outcome in its data, and pass that to "
+                "runs Orbit-RS. Find the outcome in its data, and pass that to "
                 "service.resolve() on each host"
             )
         return outcomes

@@ -5,7 +5,6 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
-from dataclasses import replace
 from math import inf
 from types import SimpleNamespace
 
@@ -202,20 +201,12 @@ async def test_forwarded_call_without_a_timeout_gets_that_of_the_forwarding_node
         assert faults == [Fault.TIMED_OUT]
 
 
-def test_failure_texts_of_released_nodes_keep_their_meaning():
-    shed = "the actor or its node is overloaded: the invocation was not executed, and is safe to retry"
-    blocked = InvocationFailure("the method blocked the event loop until its node lost its lease", "orbit_net: lost")
+def test_response_without_a_code_is_classified_by_its_status_and_platform():
     expected = {
-        Failure(shed, full=True): Fault.SHED,
-        Failure("the link to b is full (9 requests)", full=True): Fault.LINK_FULL,
         Failure("the link to b was closed"): Fault.UNDELIVERED,
         Failure("the mailbox is full", full=True): Fault.FULL,
-        Failure("b has stopped without draining"): Fault.HOP_FAILED,
-        Failure(f"{NodeId('a')} cannot look up actors: no lease"): Fault.NOT_JOINED,
-        Failure(f"{NodeId('b')} cannot look up actors: no lease"): Fault.HOP_NOT_JOINED,
-        blocked: Fault.BLOCKED,
-        replace(blocked, description="reset"): Fault.LOST,
-        replace(blocked, platform="CPython"): None,
+        InvocationFailure("reset", "orbit_net: lost"): Fault.LOST,
+        InvocationFailure("reset", "CPython"): None,
         InvocationFailure("late", "orbit_net: timed out"): Fault.TIMED_OUT,
         InvocationValue("1"): None,
     }

@@ -10,7 +10,7 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_net._rpc.overload.pacer import current_pacer
-from orbit_net._rpc.overload.shedding import SHED, SHED_STATUSES
+from orbit_net._rpc.overload.shedding import SHED_STATUSES
 from orbit_net.client import Channel, ConnectionPool
 from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.server import Server, ServerSettings, current_call
@@ -196,16 +196,13 @@ async def test_open_streams_cost_no_health_check_and_no_call_under_an_adaptive_l
 @pytest.mark.slow
 @virtual
 @pytest.mark.parametrize("status", SHED_STATUSES)
-@pytest.mark.parametrize("sign", ["trailer", "text of 0.12.0"])
-async def test_pool_retries_few_of_the_calls_that_were_shed(status, sign):
+async def test_pool_retries_few_of_the_calls_that_were_shed(status):
     attempts = []
 
     class Shedding(Echo):
         async def unary(self, request):
             attempts.append(request)
-            if sign == "trailer":
-                raise current_call()._call_state.shed_error("other words", status)
-            current_call().abort(status, SHED)
+            raise current_call()._call_state.shed_error("other words", status)
 
     async with Server([Shedding()], codec=RawCodec()) as server, anyio.create_task_group() as tasks:
         connect = MemoryConnector(tasks, server.serve_stream)

@@ -14,7 +14,6 @@ from orbit_net.errors import RaftError
 from orbit_net.model import NodeId
 from orbit_net.raft import Entry, Membership, MemoryStorage, Role, VoteResponse
 from orbit_net.security import ClusterSecret, ClusterSecurity
-from orbit_net.server import ServerStream
 from support.raftmembers import running, stand
 from support.raftnet import CONFIG, Net
 from support.settle import until
@@ -130,13 +129,8 @@ def stored(*entries, term=1):
 @pytest.mark.slow
 @SECURITIES
 @pytest.mark.parametrize("entries", [(FOUNDED, None), (None, MIGRATED)], ids=["founded", "migrated"])
-@pytest.mark.parametrize("peer", ["current", "0.12.0"])
-async def test_node_stops_when_its_members_have_another_cluster_id(entries, security, peer, caplog, monkeypatch):
-    """Nodes b and c have the log of another cluster with the same names. The code or the old text reports that."""
-    if peer == "current":
-        monkeypatch.setattr("orbit_net._transports.raft.peer_auth._reason_of_0_12", lambda error: None)
-    else:
-        monkeypatch.setattr(ServerStream, "trailing_metadata", property(lambda call: {}, lambda call, value: None))
+async def test_node_stops_when_its_members_have_another_cluster_id(entries, security, caplog):
+    """Nodes b and c have the log of another cluster with the same names."""
     async with running("", security=security) as cluster:
         for name in "bc":
             await cluster.start(name, "abc", storage=stored(FOUNDED + 1, None), security=security)

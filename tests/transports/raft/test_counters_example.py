@@ -27,7 +27,7 @@ from orbit_net.raft import DurableStorage, UserCommand
 from support import counters_node
 from support.certificates import Authority
 from support.etcd_server import free_ports
-from support.releases import check_out
+from support.releases import COMMITS, LAST, check_out
 from support.simulation.linearizability import Operation, is_linearizable
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("the page's commands need a shell")]
@@ -427,8 +427,8 @@ def test_node_listens_at_another_address_than_it_advertises(example):
 
 @pytest.mark.release
 @pytest.mark.timeout(400)
-def test_cluster_survives_an_upgrade_from_0_12_0_and_a_rollback_with_lost_disks(example, tmp_path):
-    old = check_out("798a1f5d", tmp_path / "0.12.0", "docs/examples/counters")
+def test_cluster_survives_an_upgrade_and_a_rollback_with_lost_disks(example, tmp_path):
+    old = check_out(COMMITS[LAST], tmp_path / LAST, "docs/examples/counters")
 
     async def restart(name, tree, *, loses_disk=False):
         cluster.kill(name)
@@ -439,7 +439,7 @@ def test_cluster_survives_an_upgrade_from_0_12_0_and_a_rollback_with_lost_disks(
         cluster.start(name)
         await cluster.ready()
         versions = re.findall(r"^orbit_net (\S+)", Path(f"{name}.log").read_text("utf-8"), re.MULTILINE)
-        assert versions[-1] == ("0.12.0" if tree else orbit_net.__version__)
+        assert versions[-1] == (LAST if tree else orbit_net.__version__)
 
     async def run():
         cluster.trees = dict.fromkeys("abc", old)

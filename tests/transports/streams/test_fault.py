@@ -38,17 +38,11 @@ def test_fault_survives_the_wire_with_any_text(response, fault):
     assert received(proto) is fault
 
 
-@pytest.mark.parametrize(("response", "fault"), SENT)
-def test_fault_survives_a_node_of_0_12_that_drops_the_code(response, fault):
-    proto = MessageContentConverter.to_proto(response)
-    error_in(proto).reason = ""
-    assert received(proto) is fault
-
-
-def test_unknown_code_counts_as_the_plain_fault_and_not_as_its_text():
-    undrained = ErrorProto(description="b has stopped without draining", reason="NEW")
-    full = ErrorProto(description=OVERLOADED.description, status=8, reason="NEW")
-    lost = InvocationResponseErrorProto(description=LOST_BY_BLOCKING.description, platform=LOST, reason="NEW")
+@pytest.mark.parametrize("code", ["NEW", ""])
+def test_unknown_or_missing_code_counts_as_the_plain_fault_and_not_as_its_text(code):
+    undrained = ErrorProto(description="b has stopped without draining", reason=code)
+    full = ErrorProto(description=OVERLOADED.description, status=8, reason=code)
+    lost = InvocationResponseErrorProto(description=LOST_BY_BLOCKING.description, platform=LOST, reason=code)
     assert received(MessageContentProto(error=undrained)) is Fault.UNDELIVERED
     assert received(MessageContentProto(error=full)) is Fault.FULL
     assert received(MessageContentProto(invocation_response_error=lost)) is Fault.LOST

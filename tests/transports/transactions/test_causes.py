@@ -25,17 +25,16 @@ NOT_FOUND = f"there is no transaction participant {ANN} on default:a"
     [
         ("any text", Cause.NO_PARTICIPANT, True),
         (NOT_FOUND, Cause.REFUSED, False),
-        (NOT_FOUND, Cause.UNSPECIFIED, True),
-        ("any text", Cause.UNSPECIFIED, False),
+        (NOT_FOUND, Cause.UNSPECIFIED, False),
     ],
 )
-def test_text_counts_only_without_a_code(text, cause, expected):
+def test_only_the_code_reports_a_missing_participant(text, cause, expected):
     delivery = delivery_of(TransactionMessageResponse(error_message=text, cause=cause), ANN, COMMIT)
     assert is_not_found(delivery.error, ANN) is expected
 
 
 @pytest.mark.anyio
-async def test_missing_participant_is_reported_with_its_code_and_the_text_that_0_12_reads():
+async def test_missing_participant_is_reported_with_its_code_and_its_name():
     request = BroadcastMessageRequest(
         sender_node_id="default:a",
         targets=[Target(actor_type="Account", actor_key="ann")],

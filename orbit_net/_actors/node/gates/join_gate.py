@@ -35,7 +35,6 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._actors.node.readiness import Stage
-from orbit_net._transports.streams.reply_to import NOT_JOINED
 
 if TYPE_CHECKING:
     from orbit_net._actors.node.directories import JoinedDirectory
@@ -63,19 +62,19 @@ class JoinGate:
             # Its lookups first try its own key space, which has no leader. They succeed in the end, so a caller that
             # knows no other node gets its retry served.
             is_outside = not attempts and any(feature.is_outside_cluster for feature in self._features)
-            return f"{self._node_id}{NOT_JOINED}it is not a member of the Raft cluster" if is_outside else None
+            return self._reason("it is not a member of the Raft cluster") if is_outside else None
         if self._directory.has_joined:
             if self._readiness.stage in (Stage.LEAVING, Stage.GONE):
                 return None  # it has revoked its lease, and forwards its last invocations
         elif anyio.current_time() < self._grace_ends <= deadline - _GRACE:  # there is time for another node afterwards
             return None
-        return self._reason()
+        return self._reason(self._directory.trouble)
 
-    def _reason(self) -> str:
-        return f"{self._node_id}{NOT_JOINED}{self._directory.trouble}"
+    def _reason(self, cause: object) -> str:
+        return f"{self._node_id} cannot look up actors: {cause}"
 
     async def run(self) -> None:
         """Reject the invocations that have waited in vain for the node to join."""
         await anyio.sleep_until(self._grace_ends)
         if not self._directory.has_joined:
-            self._router.reject_unresolved(self._reason())
+            self._router.reject_unresolved(self._reason(self._directory.trouble))

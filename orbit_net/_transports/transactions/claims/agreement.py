@@ -8,7 +8,7 @@ A program may fill its resolver after it has opened the node. Unless the list is
 binding only before the first vote, with the peers that then respond. Hosts are bound only by a vote for a coordinator,
 because a program that sends Prepare itself may choose the nodes, and can then add hosts freely.
 
-A peer without a claim service has no objection. If it hosts one of the types, it gets the query of 0.12.0 instead.
+A peer without a claim service has no objection.
 """
 
 from __future__ import annotations
@@ -33,13 +33,11 @@ from orbit_net._transports.transactions.claims.client import LONG_TIMEOUT, TIMEO
 from orbit_net._transports.transactions.claims.peers import hosts_by_name
 from orbit_net._transports.transactions.claims.plan import Plan, plan_claim
 from orbit_net._transports.transactions.claims.rules import Judge, obsolete_replaces
-from orbit_net._transports.transactions.participating.log_query import has_other_log
 from orbit_net._transports.transactions.placement.pause import Pause
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
-from orbit_net._transports.transactions.storage.marks import HOSTS, REPLICATING, read_mark
+from orbit_net._transports.transactions.storage.marks import REPLICATING, read_mark
 from orbit_net._transports.transactions.storage.starts import add_start
-from orbit_net.errors import ConfigurationError, OrbitError, RpcError, StorageError, TransactionRefused
-from orbit_net.status import Status
+from orbit_net.errors import ConfigurationError, OrbitError, StorageError, TransactionRefused
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -90,7 +88,6 @@ class Agreement:
         self.pause = Pause(peers.own)
         self._peers = peers
         self._host = host
-        self._messenger = messenger
         self._placement = placement
         self._client = ClaimClient(peers, messenger.channel_factory)
         self._log = Claim(str(peers.own), {}, replaces=replaces)
@@ -341,23 +338,10 @@ class Agreement:
     async def _ask(self, peer: NodeId, claim: Claim, timeout: float) -> str:
         """Return a peer's objection, which is empty if it has none."""
         objection = await self._client.check_claim(peer, claim, timeout)
-        if objection is not None:
-            self._witnesses.add(peer)
-            return objection
-        shared = [kind for kind in sorted(claim.stored_types) if str(peer) in claim.hosts[kind]]
-        if self._plan.is_established or not shared:
+        if objection is None:
             return ""
-        try:
-            if not await has_other_log(self._messenger, peer, shared[0], claim.log_id, TIMEOUT):
-                return ""
-        except RpcError as error:
-            if error.status not in (Status.UNIMPLEMENTED, Status.PERMISSION_DENIED):  # it need not list this node
-                raise
-            return ""
-        return (
-            f"the folder {claim.folder} of {claim.node} is new or obsolete: move_states() has put its "
-            f"states into the folder that votes/{HOSTS} of {peer} names. If that folder is lost, delete this file there"
-        )
+        self._witnesses.add(peer)
+        return objection
 
     # --- admission -------------------------------------------------------------------------------
 

@@ -36,10 +36,9 @@ from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core.read import is_read
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
-from orbit_net._transports.transactions.participating.log_query import OTHER_LOG, records_other_log
 from orbit_net._transports.transactions.sending.grpc_transport import ask_for_outcome, messenger_of
 from orbit_net._transports.transactions.sending.manual import UNDECIDED
-from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog, local_directory
+from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
 from orbit_net._transports.transactions.storage.journal import check_log
 from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVoteLog, without_log
 from orbit_net._transports.transactions.transaction_id import NIL_UUID, as_text, find_id
@@ -561,9 +560,6 @@ class ParticipantHost(Openable):
         """Return a transaction's durable state at one actor, or None if the actor has no record of it."""
         self._check()
         if transaction_id.id == NIL_UUID and not transaction_id.created_at:
-            log_id = transaction_id.log_id
-            if log_id and await records_other_log(local_directory(self.log), transaction_id.coordinator, log_id):
-                return OTHER_LOG
             return self._usage(as_text(actor))
         state = self.core.status(actor, transaction_id)
         await self.driver.sync()

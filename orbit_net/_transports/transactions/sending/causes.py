@@ -16,7 +16,7 @@ class NoParticipant(TransactionRefused):
 
     @classmethod
     def of(cls, actor: AddressableReference, node: NodeId) -> NoParticipant:
-        """Return the error for an actor. Coordinators of 0.12.0 read its text."""
+        """Return the error for an actor."""
         return cls(f"there is no transaction participant {actor} on {node}")
 
 
@@ -25,14 +25,7 @@ def mark_cause(error: TransactionRefused, cause: Cause) -> None:
     vars(error)["_cause"] = cause
 
 
-def cause_of(error: TransactionRefused, actor: AddressableReference) -> Cause:
-    """Return the cause of a failure that the node of ``actor`` has reported."""
+def cause_of(error: TransactionRefused, _actor: AddressableReference) -> Cause:
+    """Return the cause of a failure that an actor's node has reported. Orbit-RS reports none."""
     cause: Cause = vars(error).get("_cause", Cause.UNSPECIFIED)
-    return cause or _cause_in_text(str(error), actor)
-
-
-def _cause_in_text(text: str, actor: AddressableReference) -> Cause:
-    """Return the cause for a node of 0.12.0, which sends only a text."""
-    if text.startswith(f"there is no transaction participant {actor} on "):
-        return Cause.NO_PARTICIPANT
-    return Cause.EXCEPTION if text == f"{actor} failed" else Cause.REFUSED
+    return cause

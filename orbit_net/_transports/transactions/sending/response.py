@@ -75,7 +75,7 @@ def error_result(error: OrbitError, *, retryable: bool) -> TransactionMessageRes
 
 
 def exception_result(actor: AddressableReference, *, retryable: bool) -> TransactionMessageResponse:
-    """Return the result for a participant's exception, which stays in the log. Coordinators of 0.12.0 read the text."""
+    """Return the result for a participant's exception, which stays in the log."""
     return TransactionMessageResponse(error_message=f"{actor} failed", retryable=retryable, cause=Cause.EXCEPTION)
 
 

@@ -35,7 +35,7 @@ class Claim(_pb.Message, name="orbit.embedded.Claim", pool=default_message_pool)
     """Whether the node is about to listen."""
 
     starts: "list[int]" = _pb.declare(8, "fixed64", repeated=True)
-    """The random ID of each start on this vote log, the current one last. 0.12.0 sends none."""
+    """The random ID of each start on this vote log, the current one last."""
 
 
 @_pb.dataclass

@@ -32,7 +32,7 @@ COMMENTS: dict[str, str] = {
     'orbit.embedded.Claim.replaces': 'The IDs of earlier vote logs or starts of the node that its operator has declared lost.',
     'orbit.embedded.Claim.is_binding': 'Whether the callee stores the claim. Otherwise it only checks it.',
     'orbit.embedded.Claim.is_starting': 'Whether the node is about to listen.',
-    'orbit.embedded.Claim.starts': 'The random ID of each start on this vote log, the current one last. 0.12.0 sends none.',
+    'orbit.embedded.Claim.starts': 'The random ID of each start on this vote log, the current one last.',
     'orbit.embedded.Placement': 'The hosts of one actor type.',
     'orbit.embedded.Placement.actor_type': 'The actor type.',
     'orbit.embedded.Placement.hosts': 'The nodes that share its actors, each as "namespace:key", sorted.',

@@ -458,7 +458,7 @@ class HomesView(_pb.Message, name="orbit.node.HomesView", pool=default_message_p
     """Of a proposal: the node has states on disk."""
 
     starts: "Starts | None" = _pb.declare(7, "message", optional=True)
-    """Only in ExchangeViews, and not from releases before 0.13.0."""
+    """Only in ExchangeViews."""
 
 
 @_pb.dataclass

@@ -153,7 +153,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.HomesView.recorded': "Whether this is the cluster's record. Otherwise it is a proposal that follows from the node's `[peers]`.",
     'orbit.node.HomesView.fresh': 'Of a proposal: the node started with an empty data folder.',
     'orbit.node.HomesView.used': 'Of a proposal: the node has states on disk.',
-    'orbit.node.HomesView.starts': 'Only in ExchangeViews, and not from releases before 0.13.0.',
+    'orbit.node.HomesView.starts': 'Only in ExchangeViews.',
     'orbit.node.Starts': "The random IDs of nodes' starts. An older copy of a vote log lacks the start that another node has recorded.",
     'orbit.node.Starts.log_id': "The ID of the sender's vote log.",
     'orbit.node.Starts.announced': "Its starts, the latest last. The receiver records that one, unless the list lacks the one that it has recorded.\nEmpty while the sender has not compared them with the other nodes' records, or serves no shard.",
