@@ -14,6 +14,7 @@ from orbit_net.transactions import (
     MemoryLog,
     MemoryVoteLog,
     ParticipantRegistry,
+    TransactionCoordinator,
     TransactionNode,
     TransactionService,
     VoteKind,
@@ -185,6 +186,19 @@ async def running(*names):
             with anyio.CancelScope(shield=True):
                 await world.close()
             tasks.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def coordinating(world, wrap):
+    """Run the node ``app`` from its parts, and yield its coordinator. That sends with ``wrap(the node's sender)``."""
+    async with world.pool() as pool, orbit.GrpcTransactionMessageSender(APP, world.resolver, pool=pool) as sender:
+        coordinator = TransactionCoordinator(APP, wrap(sender), log=MemoryLog())
+        service = TransactionService(
+            APP, ParticipantRegistry(), coordinator=coordinator, sender=sender, resolver=world.resolver
+        )
+        async with coordinator, Server([service]) as server:
+            world.network.serve("app:1", server.serve_stream)
+            yield coordinator
 
 
 def prepare_of(changes, *, timeout=30.0):

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from decimal import Decimal
-from functools import partial
 from typing import ClassVar
 
 import anyio
@@ -14,6 +13,7 @@ from orbit_net._transports.transactions.core.records import Decided
 from orbit_net.errors import ConfigurationError, InvocationFailed, NotLeader, TransactionAborted, TransactionInDoubt
 from orbit_net.raft import UserCommand
 from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog
+from support.by_hand import without_streams
 from support.cluster import cluster, owned_by
 from support.raftmembers import running
 from support.settle import until
@@ -132,7 +132,7 @@ async def test_transaction_span_has_a_child_span_for_each_participant():
 async def test_calls_of_a_commit_belong_to_the_callers_trace(tmp_path):
     async with bank("a", "b", logs=lambda name: (DiskLog(tmp_path / name), None)) as nodes:
         with recorded() as (tracer, finished), tracer.start_as_current_span("caller") as caller:
-            nodes.nodes["a"].sender.broadcast_message = partial(nodes.nodes["a"].sender.broadcast_message)  # no stream
+            without_streams(nodes.nodes["a"])
             await transfer(nodes.nodes["a"], account("b", 1), account("b", 2), 1)
     calls = [span for span in finished() if span.name.endswith("BroadcastTransactionMessage")]
     assert len(calls) >= 4  # the client's and the server's, of the Prepare and the Commit

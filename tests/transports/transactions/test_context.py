@@ -2,13 +2,14 @@
 
 from contextlib import suppress
 from contextvars import ContextVar
+from types import SimpleNamespace
 
 import anyio
 import pytest
 
 from orbit_net.errors import TransactionAborted
 from orbit_net.transactions import Abort, Commit, Prepare, TransactionVote
-from support.by_hand import LEDGER, Ledger, running
+from support.by_hand import LEDGER, Ledger, coordinating, running
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -27,18 +28,19 @@ async def test_transaction_that_has_waited_for_another_sends_in_its_own_context(
     async def request(user, patience):
         USER.set(user)
         with suppress(TransactionAborted), anyio.move_on_after(patience):
-            async with app.coordinator.transaction() as transaction:
+            async with coordinator.transaction() as transaction:
                 users[transaction.id] = user
                 await transaction.add_operation(LEDGER, "sell", user)
 
-    async def broadcast_message(targets, message, **options):
-        seen.append((users[message.transaction_id], type(message), USER.get()))
-        return await original(targets, message, **options)
+    def wrap(sender):
+        async def broadcast_message(targets, message, **options):
+            seen.append((users[message.transaction_id], type(message), USER.get()))
+            return await sender.broadcast_message(targets, message, **options)
 
-    async with running("app", "own") as world:
+        return SimpleNamespace(send_message=sender.send_message, broadcast_message=broadcast_message)
+
+    async with running("own") as world, coordinating(world, wrap) as coordinator:
         world.registry.add(LEDGER, Slow())
-        app = world.nodes["app"]
-        original, app.sender.broadcast_message = app.sender.broadcast_message, broadcast_message
         async with anyio.create_task_group() as tasks:
             for user, patience in {"ann": 9, "bob": 9, "cyd": 2.2, "dee": 9}.items():
                 tasks.start_soon(request, user, patience)

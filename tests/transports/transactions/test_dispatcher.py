@@ -1,4 +1,10 @@
-"""How a coordinator uses its sender: votes beside a slow node, and a program's own ``broadcast_message``."""
+"""How a coordinator uses its sender: votes beside a slow node, and a program's own sender."""
+
+import logging
+import re
+from itertools import groupby
+from pathlib import Path
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -7,14 +13,9 @@ from orbit_net.errors import CallReset, TransactionAborted
 from orbit_net.status import Status
 from orbit_net.transactions import (
     BroadcastResult,
-    Commit,
     Delivery,
-    GrpcTransactionMessageSender,
-    MemoryLog,
-    Prepare,
-    TransactionCoordinator,
 )
-from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, run_transaction, running
+from support.by_hand import CHECKING, LEDGER, SAVINGS, Ledger, coordinating, run_transaction, running
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -56,17 +57,18 @@ async def test_slow_participant_is_released_before_the_caller_learns_of_a_no_vot
 
 
 async def test_prepare_whose_response_a_proxy_has_cut_off_is_retried():
-    async def cut_off_the_first(targets, message, **options):
-        result = await original(targets, message, **options)
-        if errors:
-            return BroadcastResult(dict.fromkeys(targets, Delivery(errors.pop())))
-        return result
+    def wrap(sender):
+        async def cut_off_the_first(targets, message, **options):
+            result = await sender.broadcast_message(targets, message, **options)
+            if errors:
+                return BroadcastResult(dict.fromkeys(targets, Delivery(errors.pop())))
+            return result
+
+        return SimpleNamespace(send_message=sender.send_message, broadcast_message=cut_off_the_first)
 
     errors = [CallReset(Status.UNKNOWN, "the response ended without grpc-status")]
-    async with running("app", "b") as world:
-        sender = world.nodes["app"].sender
-        original, sender.broadcast_message = sender.broadcast_message, cut_off_the_first
-        await world.nodes["app"].coordinator.transact([(CHECKING, "add", -30)])
+    async with running("b") as world, coordinating(world, wrap) as coordinator:
+        await coordinator.transact([(CHECKING, "add", -30)])
         assert (errors, world.balance(CHECKING)) == ([], 70)
 
 
@@ -85,30 +87,21 @@ async def test_early_yes_votes_commit_with_the_slow_one(warm_up):
         assert (world.balance(CHECKING), ledger.balance) == (99, 101)
 
 
-@pytest.mark.parametrize("way", ["subclass", "patch", "proxy"])
-async def test_own_broadcast_message_sees_every_message(way, monkeypatch):
-    seen, original = [], GrpcTransactionMessageSender.broadcast_message
+async def test_guides_sender_that_wraps_the_grpc_sender_sees_every_message(caplog):
+    async def move(transaction):
+        amount = await transaction.read(CHECKING) // 10
+        await transaction.add_operation(CHECKING, "add", -amount)
+        await transaction.add_operation(SAVINGS, "add", amount)
 
-    async def audited(self, targets, message, **options):
-        seen.append(type(message))
-        return await original(sender, targets, message, **options)
-
-    class Subclass(GrpcTransactionMessageSender):
-        broadcast_message = audited
-
-    class Proxy:
-        broadcast_message = audited
-
-        def __getattr__(self, name):
-            return getattr(sender, name)
-
-    kind = Subclass if way == "subclass" else GrpcTransactionMessageSender
-    async with running("own") as world, world.pool() as pool, kind(APP, world.resolver, pool=pool) as sender:
-        world.registry.add(LEDGER, Ledger())
-        async with TransactionCoordinator(APP, Proxy() if way == "proxy" else sender, log=MemoryLog()) as coordinator:
-            if way == "patch":
-                monkeypatch.setattr(kind, "broadcast_message", audited)
-            for _ in range(5):
-                async with coordinator.transaction() as transaction:
-                    await transaction.add_operation(LEDGER, "add", 1)
-    assert seen == [Prepare, Commit] * 5
+    guide = (Path(__file__).parents[3] / "docs/transports/by-hand.md").read_text("utf-8")
+    names = {}
+    exec(re.search(r"```py\n(import logging\n.*?class Audited.*?)```", guide, re.DOTALL)[1], names)
+    caplog.set_level(logging.INFO, "audit")
+    async with running("b", "c") as world, coordinating(world, names["Audited"]) as coordinator:
+        for _ in range(4):  # the gRPC sender would have its streams by now
+            await coordinator.transact(move)
+        with pytest.raises(TransactionAborted, match="not enough"):
+            await coordinator.transact([(CHECKING, "add", -500), (SAVINGS, "add", 500)])
+        assert (world.balance(CHECKING), world.balance(SAVINGS), world.in_doubt()) == (66, 134, 0)
+    seen = [type(record.args[0]).__name__ for record in caplog.records if record.name == "audit"]
+    assert [kind for kind, _ in groupby(seen)] == ["Read", "Prepare", "Commit"] * 4 + ["Prepare", "Abort"]

@@ -155,10 +155,3 @@ async def test_no_vote_counts_beside_a_slow_node(batches):
         world.registry.add(LEDGER, Ledger(lambda method: anyio.sleep(20 if method == "prepare" else 0)))
         with anyio.fail_after(1), pytest.raises(TransactionAborted, match="not enough"):
             await run_transaction(app, {LEDGER: 1, CHECKING: -500}, timeout=0.5)
-
-
-async def test_stream_does_not_bypass_a_programs_broadcast_message(monkeypatch):
-    async with bank(True) as (_, app):
-        calls = spy(monkeypatch, app.sender, "broadcast_message")
-        await run_transaction(app, TRANSFER)
-        assert [type(message).__name__ for _, message in calls] == ["Prepare", "Commit"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 
 import anyio
 import anyio.lowlevel
@@ -55,6 +55,9 @@ class GrpcTransactionMessageSender(Openable):
     Use it with ``async with``. Its methods may be called concurrently and cancelled. Its own pool has a circuit
     breaker, and every five minutes closes connections that have been idle for ten.
     :func:`~orbit_net.transactions.retry_table` shows which messages are retried.
+
+    A coordinator batches its messages without calling :meth:`broadcast_message`, also that of a subclass. To see or
+    change them, give it a :class:`TransactionMessageSender` of your own that wraps this one.
 
     Args:
         node_id: This node's ID.
@@ -186,19 +189,11 @@ class GrpcTransactionMessageSender(Openable):
         return f"<GrpcTransactionMessageSender of {self.node_id} over {self.pool!r}>"
 
 
-_BROADCAST: Final = GrpcTransactionMessageSender.broadcast_message
-
-
 def messenger_of(sender: TransactionMessageSender | None) -> Messenger | None:
     """Return the messenger of a :class:`GrpcTransactionMessageSender`, or None for a program's own sender."""
     if isinstance(sender, GrpcTransactionMessageSender):
         return sender._messenger  # noqa: SLF001 - of this module
     return None
-
-
-def has_own_broadcast(sender: TransactionMessageSender) -> bool:
-    """Return whether a sender's ``broadcast_message`` is a program's, which must see every message of a coordinator."""
-    return getattr(sender.broadcast_message, "__func__", None) is not _BROADCAST
 
 
 def manual_state(sender: TransactionMessageSender | None, transaction_id: TransactionId) -> TransactionState | None:

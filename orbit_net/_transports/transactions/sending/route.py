@@ -1,7 +1,7 @@
 """The one interface through which a coordinator sends, whatever its sender is.
 
 The messenger of a :class:`GrpcTransactionMessageSender` chooses between its batching stream and Orbit-RS's unary calls,
-and knows which nodes are down. A program's own ``broadcast_message`` must see every message, so it gets them instead.
+and knows which nodes are down. Any other sender gets each message through its ``broadcast_message``.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._transports.transactions.core.messages import Vote
 from orbit_net._transports.transactions.core.refusals import is_outage
-from orbit_net._transports.transactions.sending.grpc_transport import has_own_broadcast, messenger_of
+from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
 from orbit_net._transports.transactions.sending.outages import is_unreachable
 from orbit_net._transports.transactions.transport import BroadcastResult, check_result
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.transactions.core.effects import Outgoing
     from orbit_net._transports.transactions.sending.batch_client import Exchange
-    from orbit_net._transports.transactions.sending.messenger import Messenger
     from orbit_net._transports.transactions.sending.outages import Obstacle
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net._transports.transactions.transport import Cancellable, TransactionMessageSender
@@ -37,10 +36,6 @@ class Route:
         self.sender = sender
         self._messenger = messenger_of(sender)
 
-    def _direct(self) -> Messenger | None:
-        """Return the messenger, unless using it would bypass a program's ``broadcast_message``."""
-        return None if self._messenger is None or has_own_broadcast(self.sender) else self._messenger
-
     @property
     def request_timeout(self) -> float:
         """The longest timeout for one message."""
@@ -50,30 +45,27 @@ class Route:
         self, outgoing: Outgoing, targets: list[AddressableReference], timeout: float
     ) -> Callable[[Callable[[BroadcastResult | None], None]], Cancellable | None] | None:
         """Return a function that sends without a task and calls back with the result, or None if it needs one."""
-        messenger = self._direct()
-        if messenger is None:
+        if self._messenger is None:
             return None
-        return partial(messenger.post, targets, outgoing.message, node=outgoing.node, timeout=timeout)
+        return partial(self._messenger.post, targets, outgoing.message, node=outgoing.node, timeout=timeout)
 
     async def broadcast(
         self, outgoing: Outgoing, targets: list[AddressableReference], timeout: float
     ) -> BroadcastResult:
         """Send a message, and return the result. A program's sender may raise anything."""
-        if (messenger := self._direct()) is not None:
-            return await messenger.broadcast(targets, outgoing.message, outgoing.node, timeout, may_batch=True)
+        if self._messenger is not None:
+            return await self._messenger.broadcast(targets, outgoing.message, outgoing.node, timeout, may_batch=True)
         result = await self.sender.broadcast_message(targets, outgoing.message, node=outgoing.node, timeout=timeout)
         check_result(result)
         return result
 
     def sole_host(self, actors: Iterable[AddressableReference]) -> tuple[NodeId, Exchange] | None:
         """Return the one node of some actors and the stream to it, or None if messages need another route."""
-        messenger = self._direct()
-        return None if messenger is None else messenger.sole_host(actors)
+        return None if self._messenger is None else self._messenger.sole_host(actors)
 
     def partial_result(self, transaction_id: TransactionId) -> BroadcastResult:
-        """Return the responses so far to a Prepare in flight, unless a program's own method may yet change them."""
-        messenger = self._direct()
-        return BroadcastResult({}) if messenger is None else messenger.responses_so_far(transaction_id)
+        """Return the responses so far to a Prepare in flight. A program's own sender reports none."""
+        return BroadcastResult({}) if self._messenger is None else self._messenger.responses_so_far(transaction_id)
 
     def node_of(self, transaction_id: TransactionId, actor: AddressableReference) -> NodeId | None:
         """Return the node to which an actor's Prepare was sent, if that is known."""
@@ -81,21 +73,19 @@ class Route:
 
     def record_outages(self, transaction_id: TransactionId, result: BroadcastResult) -> None:
         """Record the nodes and databases that were down for a Prepare; see :mod:`.outages`."""
-        messenger = self._direct()
-        if messenger is None:
+        if self._messenger is None:
             return
         for actor, delivery in result.deliveries.items():
             if isinstance(delivery.reply, Vote) and is_outage(delivery.reply.vote):
-                messenger.outages.record(messenger.node_of(transaction_id, actor), actor.addressable_type)
+                self._messenger.outages.record(self._messenger.node_of(transaction_id, actor), actor.addressable_type)
             elif delivery.error is not None and is_unreachable(delivery.error):
-                messenger.outages.record(messenger.node_of(transaction_id, actor))
+                self._messenger.outages.record(self._messenger.node_of(transaction_id, actor))
 
     async def find_outage(
         self, transaction_id: TransactionId, actors: Sequence[AddressableReference]
     ) -> Obstacle | None:
         """Return why a Prepare for one of the actors would fail, or None. A program's own sender cannot tell."""
-        messenger = self._direct()
-        return None if messenger is None else await messenger.outages.find(transaction_id, actors)
+        return None if self._messenger is None else await self._messenger.outages.find(transaction_id, actors)
 
     def __repr__(self) -> str:
         return f"<Route over {self.sender!r}>"
