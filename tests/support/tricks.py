@@ -62,7 +62,6 @@ EXCEPTION_TEXTS = {
 
 OWN_TEXTS = {
     "_transports/common/model/convert.py",
-    "_transports/raft/peer_auth.py",
     "_transports/transactions/coordinating/dispatcher.py",
     "_rpc/client/lifecycle.py",
     "_rpc/server/web/parameters.py",
