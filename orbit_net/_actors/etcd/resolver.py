@@ -20,7 +20,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._transports.common.directory.subscribers import Subscribers
 from orbit_net.errors import ConfigurationError, DecodeError, LeaseExpired, NodeNotFound, OrbitError
-from orbit_net.model import AddressableLease, NodeStatus
+from orbit_net.model import NodeStatus
 from orbit_net.proto.mvccpb import EventEventType
 
 if TYPE_CHECKING:
@@ -340,13 +340,6 @@ class EtcdNodeResolver(Openable):
     def has_room(self, active: int) -> bool:
         """Return whether this node has capacity for another actor in addition to ``active`` ones."""
         return self.node is None or self.node.capabilities.has_room(active)
-
-    def lease_of(self, reference: AddressableReference) -> AddressableLease | None:
-        """Return this node's lease on an actor, or None if another node owns it or this one has no lease."""
-        lease = self.node_lease
-        if lease is None or self.cached_owner(reference) != lease.node_id:
-            return None
-        return AddressableLease(reference, lease.node_id, lease.expires_at, lease.renew_at)
 
     def incarnation_of(self, node_id: NodeId) -> int:
         """Return a node's lease ID from the local cache, or 0 if it is not registered."""

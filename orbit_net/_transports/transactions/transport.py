@@ -140,11 +140,6 @@ class BroadcastResult:
         """The error of each actor for which the broadcast failed."""
         return {target: each.error for target, each in self.deliveries.items() if each.error is not None}
 
-    @property
-    def reached_nobody(self) -> bool:
-        """Whether the broadcast addressed at least one actor, and failed for all of them."""
-        return bool(self.deliveries) and all(each.error is not None for each in self.deliveries.values())
-
     def counts(self) -> dict[str, int]:
         """Return the number of actors to which the broadcast was ``delivered``, and for which it ``failed``."""
         failed = len(self.failed)

@@ -13,7 +13,6 @@ from orbit_net.client import Channel
 from orbit_net.directory import EtcdClient, EtcdNodeResolver, by_tags
 from orbit_net.errors import AddressableNotFound, ConfigurationError, NodeNotFound, OrbitError, OrbitTimeout, RpcError
 from orbit_net.model import (
-    AddressableLease,
     AddressableReference,
     Int64Key,
     NodeCapabilities,
@@ -108,10 +107,9 @@ async def test_node_reports_its_own_and_its_actors_leases_until_it_stops():
         assert lease.node_id == NodeId("n1")
         assert lease.renew_at < lease.expires_at <= before + timedelta(seconds=STEADY.lease)
         assert not lease.is_expired(before)
-        assert holding.lease_of(actor(1)) == AddressableLease(actor(1), lease.node_id, lease.expires_at, lease.renew_at)
-        assert (holding.lease_of(actor(2)), asking.lease_of(actor(1)), asking.node_lease) == (None, None, None)
+        assert asking.node_lease is None
         await holding.set_status(NodeStatus.STOPPED)
-        assert (holding.node_lease, holding.lease_of(actor(1))) == (None, None)
+        assert holding.node_lease is None
 
 
 async def test_resolver_sees_other_nodes_join_drain_and_leave():

@@ -261,5 +261,5 @@ def test_2pc_prepare_filtered_for_a_participant_keeps_only_its_operations():
     mine = [TransactionOperation(str(n), AddressableReference("A", Int64Key(1)), "x") for n in range(2)]
     other = TransactionOperation("2", AddressableReference("A", Int64Key(2)), "x")
     prepare = Prepare(ID, (mine[0], other, mine[1]), 1.0)
-    assert prepare.narrowed([AddressableReference("A", StringKey("1"))]).operations == tuple(mine)
-    assert prepare.narrowed([operation.target_actor for operation in prepare.operations]) is prepare
+    assert prepare.operations_of([AddressableReference("A", StringKey("1"))]) == tuple(mine)
+    assert prepare.operations_of([operation.target_actor for operation in prepare.operations]) == prepare.operations

@@ -255,7 +255,8 @@ async def test_closing_the_sender_fails_pending_stream_requests():
     async with sending(Node(lambda frame: ExchangeAnswersProto())) as sender:
         _, results = begun(sender, PREPARE)
     [result] = results
-    assert result.reached_nobody
+    assert result.failed
+    assert not result.succeeded
 
 
 @pytest.mark.slow(all_loops=True)

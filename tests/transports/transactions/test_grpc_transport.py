@@ -414,7 +414,7 @@ async def test_broadcast_logs_a_cause_once_for_all_actors_of_a_node(caplog):
 async def test_broadcast_warns_once_for_each_kind_of_failure(caplog):
     async with sending(TransportConfig(retry_attempts=0), a=Scripted()) as (sender, _):
         some = await sender.broadcast_message([actor("a"), actor("gone")], Commit(ID))
-        assert not some.reached_nobody
+        assert some.succeeded == (actor("a"),)
         with pytest.raises(NetworkError, match="no in-memory server listens") as raised:
             some.raise_for_failures()
         with pytest.raises(NetworkError):
@@ -424,7 +424,7 @@ async def test_broadcast_warns_once_for_each_kind_of_failure(caplog):
         assert "1 of 2 delivered" in warning.getMessage()
         caplog.clear()
         none = await sender.broadcast_message([actor("gone"), actor("nowhere")], Commit(ID))
-        assert none.reached_nobody
+        assert none.succeeded == ()
         assert str(none).startswith("0 of 2 delivered; Account-gone/1: ")
         with pytest.raises(NetworkError):
             none.raise_for_failures()
@@ -434,7 +434,7 @@ async def test_broadcast_warns_once_for_each_kind_of_failure(caplog):
             await sender.broadcast_message([actor("gone"), actor("nowhere")], message)
             assert len([record for record in caplog.records if record.levelname == "WARNING"]) == warnings
         empty = await sender.broadcast_message([], Commit(ID))
-        assert not empty.reached_nobody
+        assert empty.deliveries == {}
         empty.raise_for_failures()
 
 

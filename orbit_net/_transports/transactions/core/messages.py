@@ -247,10 +247,6 @@ class Prepare:
         """Return the operations of the given participants, in order."""
         return split(self, [set(map(name_of, targets))])[0].operations
 
-    def narrowed(self, targets: Iterable[AddressableReference]) -> Prepare:
-        """Return a Prepare with only the operations of the given participants."""
-        return split(self, [set(map(name_of, targets))])[0]
-
     def for_each(self, targets: Sequence[AddressableReference]) -> list[Prepare]:
         """Return one Prepare per participant, each with only that participant's operations."""
         return split(self, [(name_of(target),) for target in targets])
