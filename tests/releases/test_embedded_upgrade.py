@@ -1,17 +1,20 @@
-"""A group of ``EmbeddedNode`` processes of 0.12.0, the last release without system entries, is upgraded."""
+"""A group of ``EmbeddedNode`` processes is upgraded: node by node from the last release, and at once from 0.12.0."""
 
-import shutil
 import signal
+from contextlib import suppress
 from itertools import count
+from random import Random
 
+import anyio
 import pytest
 
-from orbit_net.errors import ProposalDropped, TransactionAborted
+from orbit_net.errors import OrbitError, TransactionRefused
 from orbit_net.transactions import replicate_states
 from support.embedded_nodes import peers_named
 from support.embedded_processes import INITIAL, Ended, group
-from support.releases import COMMITS, check_out
-from support.settle import until
+from support.releases import COMMITS, LAST, check_out
+from support.seeding import SEED
+from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark.posix("the nodes stop at SIGTERM")]
 
@@ -28,6 +31,12 @@ def anyio_backend():
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
+    return check_out(COMMITS[LAST], tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture(scope="module")
+def old_release(tmp_path_factory):
+    """The last release without system entries."""
     return check_out(COMMITS["0.12.0"], tmp_path_factory.mktemp("release"))
 
 
@@ -39,80 +48,114 @@ async def lead(nodes, name):
         assert await process.call("leader") == name
 
 
-async def check_no_rollback(nodes, name, release):
-    await nodes.stop(name)
-    with pytest.raises(Ended):
-        await nodes.start(name, release=release, **PROGRAM)
-    await nodes[name].process.wait()
-    assert await nodes.stop(name) == [1]
-    assert "as part of a Raft log (DecodeError)" in nodes.log(name)
+class KeyedLoad:
+    """Sends numbered requests with idempotency keys to random nodes, and records the first result of each.
+
+    The number selects the kind: a list of operations, an increment, or a transaction's function.
+    """
+
+    def __init__(self, nodes):
+        self.is_stopping = False
+        self._nodes = nodes
+        self._random = Random(SEED)
+        self._numbers = count()
+        self._results = {}
+        self._progress = anyio.Event()
+
+    async def _send(self, number, process):
+        commands = [("change", {f"Account/{number}": 1}), ("increment", "sold"), ("deposit", "Account/shared", 1)]
+        return await process.call(*commands[number % 3], idempotency_key=f"request {number}")
+
+    async def _complete(self, number):
+        """Repeat a request until a node returns its result. A restart or an election may fail any attempt."""
+        with anyio.fail_after(HANG):
+            while True:
+                try:
+                    with suppress(Ended):
+                        return await self._send(number, self._random.choice([*self._nodes.running.values()]))
+                except TransactionRefused:
+                    raise
+                except OrbitError:
+                    continue
+
+    async def run(self):
+        while not self.is_stopping:
+            number = next(self._numbers)
+            self._results[number] = await self._complete(number)
+            self._progress.set()
+            self._progress = anyio.Event()
+
+    async def progress_and_repeat(self):
+        """Wait for new results. Then repeat those requests, the first ones and a sample on each node."""
+        goal = len(self._results) + 9
+        while len(self._results) < goal:
+            await self._progress.wait()
+        numbers = [*self._results]
+        for number in numbers[-9:] + numbers[:3] + self._random.sample(numbers, 9):
+            for name, process in self._nodes.running.items():
+                assert await self._send(number, process) == self._results[number], f"request {number} on {name}"
+
+    async def verify(self):
+        """Check that each request was applied once, and that no two have seen the same state."""
+        lists, increments, functions = ([one for one in self._results if one % 3 == kind] for kind in range(3))
+        assert sorted(self._results[one] for one in increments) == [*range(1, len(increments) + 1)]
+        assert sorted(self._results[one] - INITIAL for one in functions) == [*range(len(functions))]
+        for process in self._nodes.running.values():
+            assert await process.call("increment", "sold", 0) == len(increments)
+            assert await process.call("read", ["Account/shared"]) == [INITIAL + len(functions)]
+            for start in range(0, len(lists), 100):
+                names = [f"Account/{number}" for number in lists[start : start + 100]]
+                assert await process.call("read", names) == [INITIAL + 1] * len(names)
 
 
-async def test_keys_are_refused_until_the_last_member_is_upgraded_and_then_there_is_no_way_back(tmp_path, release):
-    numbers, claimed = count(), []
-
-    async def write_on_each_node():
-        for process in nodes.running.values():
-            claimed.append(f"key {next(numbers):03}")
-            assert await process.call("claim", claimed[-1]) is True
-            await process.call("change", DEPOSIT)
-        for process in nodes.running.values():
-            assert await process.call("keys") == claimed
-            assert await process.call("read", ACCOUNTS) == [INITIAL + len(claimed)] * len(ACCOUNTS)
-
-    async def check_refused(name):
-        cause = r"needs orbit_net 0\.13 or newer on every member.* default:[bc] runs an older release"
-        with pytest.raises(ProposalDropped, match=cause):
-            await nodes[name].call("claim", "order", idempotency_key="order")
-        with pytest.raises(TransactionAborted, match=cause):
-            await nodes[name].call("change", DEPOSIT, idempotency_key="order", within=0.1)
-
+@pytest.mark.release
+@pytest.mark.timeout(300)
+async def test_rolling_upgrade_and_rollback_under_keyed_load_apply_each_request_once(tmp_path, release):
+    program = {"has_store": True, "snapshot_threshold": 200}
+    steps = [  # the node, how it ends while it is the leader, its next release, and the leaders after that
+        ("a", signal.SIGTERM, None, "ab"),
+        ("b", signal.SIGKILL, None, "cb"),
+        ("c", signal.SIGTERM, None, "c"),
+        ("a", signal.SIGKILL, release, "ab"),
+    ]
     async with group(tmp_path, peers_named(*"abc")) as nodes:
-        await nodes.start(*"abc", release=release, **PROGRAM)
-        await write_on_each_node()
-        for upgraded, leaders in [("a", "ba"), ("b", "ac")]:
-            assert await nodes.stop(upgraded) == [0]
-            await nodes.start(upgraded, **PROGRAM)
-            for leader in leaders:
-                await lead(nodes, leader)
-                await check_refused(upgraded)
-                await write_on_each_node()
-        for options in ({"release": release}, {}):  # the refused calls have left nothing that prevents a rollback
-            assert await nodes.stop("a") == [0]
-            await nodes.start("a", **options, **PROGRAM)
-        assert await nodes.stop("c") == [0]
-        await nodes.start("c", **PROGRAM)
-        await write_on_each_node()
+        await nodes.start(*"abc", release=release, **program)
+        load = KeyedLoad(nodes)
+        async with anyio.create_task_group() as tasks:
+            for _ in range(3):
+                tasks.start_soon(load.run)
+            await load.progress_and_repeat()
+            for name, how, next_release, leaders in steps:
+                await lead(nodes, name)
+                await nodes.stop(name, how=how)
+                await nodes.start(name, release=next_release, backend="trio" if name == "b" else "asyncio", **program)
+                for leader in leaders:
+                    await lead(nodes, leader)
+                    await load.progress_and_repeat()
+            load.is_stopping = True
+        await load.verify()
+    assert [name for name in "abc" if "Traceback" in nodes.log(name)] == []
+
+
+@pytest.mark.release
+async def test_group_that_has_no_system_entries_keeps_its_data_and_accepts_keys(tmp_path, old_release):
+    async with group(tmp_path, peers_named(*"abc")) as nodes:
+        await nodes.start(*"abc", release=old_release, **PROGRAM)
+        assert await nodes["a"].call("claim", "before") is True
+        await nodes["a"].call("change", DEPOSIT)
+        assert await nodes.stop() == [0, 0, 0]
+        await nodes.start(*"abc", **PROGRAM)
         for process in nodes.running.values():
             assert await process.call("claim", "order", idempotency_key="order") is True
             await process.call("change", DEPOSIT, idempotency_key="order")
-        claimed.append("order")
-
-        await check_no_rollback(nodes, "c", release)
-        await nodes.start("c", **PROGRAM)
-        assert await nodes["c"].call("keys") == claimed
-        assert await nodes["c"].call("read", ACCOUNTS) == [INITIAL + len(claimed)] * len(ACCOUNTS)
-
-
-async def test_snapshot_with_receipts_never_reaches_a_state_machine_of_the_last_release(tmp_path, release):
-    """A lenient ``restore()`` would take the group's own section for its state."""
-    async with group(tmp_path, peers_named(*"abc")) as nodes:
-        await nodes.start(*"abc", snapshot_threshold=4, **PROGRAM)
-        for number in range(40):
-            await nodes["c"].call("claim", str(number), idempotency_key=str(number))
-        await nodes.stop("c")
-        shutil.rmtree(tmp_path / "c" / "raft")
-        await nodes.start("c", **PROGRAM)  # its log now starts at the leader's snapshot
-        await check_no_rollback(nodes, "c", release)
-        shutil.rmtree(tmp_path / "c" / "raft")
-        await nodes.start("c", release=release, wait=False, **PROGRAM)
-        await until(lambda: "invalid membership" in nodes.log("a") + nodes.log("b"))
+        assert await nodes["c"].call("keys") == ["before", "order"]
+        assert await nodes["c"].call("read", ACCOUNTS) == [INITIAL + 2] * len(ACCOUNTS)
 
 
 @pytest.mark.parametrize("has_store", [False, True], ids=["without Raft", "with Raft"])
-async def test_hosted_states_move_into_the_group_and_outlive_their_former_hosts(tmp_path, release, has_store):
+async def test_hosted_states_move_into_the_group_and_outlive_their_former_hosts(tmp_path, old_release, has_store):
     async with group(tmp_path, peers_named(*"abc")) as nodes:
-        await nodes.start(*"abc", release=release, hosts=PROGRAM["hosts"], has_store=has_store)
+        await nodes.start(*"abc", release=old_release, hosts=PROGRAM["hosts"], has_store=has_store)
         await nodes["c"].call("change", {name: number + 1 for number, name in enumerate(ACCOUNTS)})
         balances = await nodes["c"].call("read", ACCOUNTS)
         assert await nodes.stop() == [0, 0, 0]

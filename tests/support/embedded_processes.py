@@ -1,8 +1,9 @@
 """``EmbeddedNode`` instances as real processes on loopback, which run a test's commands.
 
-This module is also their program, and release 0.12.0 can run it. Commands and responses are lines of JSON.
+This module is also their program, and the releases since 0.12.0 can run it. Commands and responses are lines of JSON.
 """
 
+import inspect
 import json
 import os
 import shutil
@@ -19,7 +20,7 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 from orbit_net import errors
 from orbit_net.model import AddressableReference, NodeId
 from orbit_net.node import EmbeddedNode
-from orbit_net.raft import KeyValueStore, UserCommand
+from orbit_net.raft import KeyValueStore, ReplicatedKeyValue, UserCommand
 from orbit_net.transactions import PostgresParticipant
 from support.timeouts import HANG
 
@@ -160,6 +161,22 @@ class Commands:
     async def change(self, amounts, **options):
         operations = [(_actor(name), "change", amount) for name, amount in amounts.items()]
         await self._node.transactions.coordinator.transact(operations, **options)
+
+    async def deposit(self, name, amount, **options):
+        """Change an account in a transaction's function, and return the balance that it has read."""
+
+        async def work(transaction):
+            balance = await transaction.read(_actor(name))
+            await transaction.add_operation(_actor(name), "change", amount)
+            return balance
+
+        transact = self._node.transactions.coordinator.transact
+        if "request" in inspect.signature(transact).parameters:  # 0.13.0 has no such argument
+            options["request"] = [name, amount]
+        return await transact(work, **options)
+
+    async def increment(self, key, by=1, **options):
+        return await ReplicatedKeyValue(self._node.raft).increment(key, by, **options)
 
     async def read(self, names):
         return list((await self._node.transactions.coordinator.snapshot(map(_actor, names), within=HANG)).values())
