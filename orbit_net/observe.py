@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from orbit_net._base.observe.raft import (
         ApplyLag,
         EntryPhase,
+        KeysRetained,
         ProposalEnded,
         ProposalStarted,
         RaftCommitted,
@@ -121,6 +122,7 @@ else:
             "orbit_net._base.observe.event": ["Event"],
             "orbit_net._base.observe.raft": [
                 "ApplyLag",
+                "KeysRetained",
                 "EntryPhase",
                 "ProposalEnded",
                 "ProposalStarted",
@@ -154,6 +156,7 @@ __all__ = [
     "InvocationRerouted",
     "InvocationRetried",
     "InvocationStarted",
+    "KeysRetained",
     "LookupEnded",
     "LookupStarted",
     "MessageReceived",

@@ -47,7 +47,7 @@ def behaviours_of(topology: Topology, participants: Mapping[str, Behaviour | Pos
             )
         check_behaviour(participant)
         by_type[actor_type] = participant
-    return Behaviours(by_type, log_failure, node="the Raft leader")
+    return Behaviours(by_type, log_failure, node=str(topology.own))
 
 
 def executor_of(topology: Topology, participants: Mapping[str, Behaviour | PostgresParticipant]) -> Execute:

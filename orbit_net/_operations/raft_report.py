@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport
@@ -34,6 +35,8 @@ def raft_report(raft: RaftNode, addresses: Mapping[NodeId, str], *, catching_up:
         commit_index=status.commit,
         applied_index=status.applied,
         catching_up=catching_up,
+        idempotency_keys=len(raft.system.receipts.by_name),
+        key_retention=int(SystemClient(raft).retention()),
         members=[
             RaftMemberReport(
                 node_id=NodeId.parse(name).key,

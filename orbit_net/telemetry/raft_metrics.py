@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net.observe import (
     ApplyLag,
+    KeysRetained,
     ProposalEnded,
     RaftCommitted,
     RaftRoleChanged,
@@ -36,12 +37,17 @@ _PROPOSAL: Final = histogram(
 _TAKEN: Final = counter("orbit.raft.snapshots.taken", "{snapshot}", _NODE, "Snapshots taken")
 _INSTALLED: Final = counter("orbit.raft.snapshots.installed", "{snapshot}", _NODE, "Snapshots received from a leader")
 _SIZE: Final = gauge("orbit.raft.snapshot.size", "By", _NODE, "Size of the last snapshot taken")
+_KEYS: Final = gauge("orbit.raft.idempotency.keys", "{key}", _NODE, "Idempotency keys that the node retains")
+_RETENTION: Final = gauge(
+    *("orbit.raft.idempotency.retention", "s", _NODE),
+    "How long idempotency keys with the default time hold; under 24 hours at the limit",
+)
 
 INSTRUMENTS: Final = (
     *(_TERM, _LEADS, _FOLLOWS, _CHANGES, _COMMITTED, _APPLIED, _LAG, _PROPOSAL),
-    *(_TAKEN, _INSTALLED, _SIZE),
+    *(_TAKEN, _INSTALLED, _SIZE, _KEYS, _RETENTION),
 )
-KINDS: Final = (RaftRoleChanged, RaftCommitted, ApplyLag, ProposalEnded, SnapshotTaken, SnapshotInstalled)
+KINDS: Final = (RaftRoleChanged, RaftCommitted, ApplyLag, ProposalEnded, SnapshotTaken, SnapshotInstalled, KeysRetained)
 
 
 def count_raft(event: Event, tallies: Tallies) -> None:
@@ -64,6 +70,9 @@ def count_raft(event: Event, tallies: Tallies) -> None:
             tallies.set(_SIZE, event.node, number=event.size)
         case SnapshotInstalled():
             tallies.add(_INSTALLED, event.node)
+        case KeysRetained():
+            tallies.set(_KEYS, event.node, number=event.keys)
+            tallies.set(_RETENTION, event.node, number=event.seconds)
 
 
 def clear_raft(node: str, tallies: Tallies, *, has_failed: bool) -> None:

@@ -1,7 +1,6 @@
 """``transact(idempotency_key=)`` commits once, on every kind of participant."""
 
 import json
-import time
 
 import anyio
 import pytest
@@ -168,25 +167,6 @@ async def test_unknown_outcome_is_resent_with_a_key_and_reported_without_one(tmp
         losses.extend(OutcomeUnknown("lost") for _ in range(1_000))
         with pytest.raises(TransactionInDoubt, match="lost"):
             await nodes["a"].transact(transfer(1), idempotency_key="other", within=0.05)
-
-
-async def test_key_holds_for_its_time_and_a_full_table_refuses_only_new_keys(tmp_path, monkeypatch):
-    now = [time.time_ns() // 1_000_000]
-    monkeypatch.setattr("orbit_net._transports.raft.running.driver._now", lambda: now[0])
-    monkeypatch.setattr("orbit_net._transports.raft.system.receipts.MAX_RECEIPTS", 2)
-    async with bank(tmp_path, "a", hosts={}) as nodes:
-
-        async def pay(key, **options):
-            await nodes["a"].transact(transfer(1), idempotency_key=key, **options)
-            return (await nodes.read("a", BOB))[0] - 100
-
-        assert [await pay("usual"), await pay("long", idempotency_ttl=3_600)] == [1, 2]
-        now[0] += 599_000
-        with pytest.raises(TransactionRefused, match="shorter idempotency_ttl"):
-            await pay("third")
-        assert await pay("usual") == 2
-        now[0] += 1_000
-        assert [await pay("usual"), await pay("long")] == [3, 3]
 
 
 async def test_one_id_serves_a_transaction_and_a_command(tmp_path):

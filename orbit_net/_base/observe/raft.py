@@ -48,6 +48,17 @@ class ApplyLag(Event):
 
 @set_module("orbit_net.observe")
 @event
+class KeysRetained(Event):
+    """A Raft node stored an idempotency key, and has ``keys``. Those without their own time hold for ``seconds``."""
+
+    topics: ClassVar = ("raft",)
+    node: str
+    keys: int
+    seconds: float
+
+
+@set_module("orbit_net.observe")
+@event
 class ProposalStarted(Event):
     """A command was proposed on a Raft node. Emitted in the proposer's task.
 

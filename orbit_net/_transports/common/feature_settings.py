@@ -91,6 +91,8 @@ class RaftConfig:
         core: Batch sizes, flow control and optional features of the algorithm.
         forward: Send this node's proposals and reads to the leader, and wait through elections, instead of raising
             ``NotLeader``. Leave it off if the program relies on ``NotLeader`` to act only on the leader.
+        max_idempotency_keys: Maximum keys that the group retains; a million need about 400 MB. At the limit, the oldest
+            key without an ``idempotency_ttl`` is evicted once it is ten minutes old. Give all members the same value.
     """
 
     election_timeout: SecondsRange = seconds_range(0.15, 0.3)
@@ -102,6 +104,7 @@ class RaftConfig:
     trusted: Collection[NodeId] = ()
     core: CoreConfig = field(default_factory=CoreConfig)
     forward: bool = False
+    max_idempotency_keys: int = 1_000_000
 
     def __post_init__(self) -> None:
         settle(self, "heartbeat_interval", "tick", "proposal_timeout")
@@ -114,7 +117,7 @@ class RaftConfig:
                 f"invalid RaftConfig: tick {self.tick:g}, heartbeat_interval {self.heartbeat_interval:g} and "
                 f"election_timeout {low:g}–{high:g} must be in increasing order"
             )
-        wholes(self, "snapshot_threshold", "max_snapshot")
+        wholes(self, "snapshot_threshold", "max_snapshot", "max_idempotency_keys")
         given: Any = self.trusted
         if not isinstance(given, Collection) or not all(isinstance(node, NodeId) for node in given):
             raise invalid_argument("RaftConfig.trusted", given, "a collection of NodeId")

@@ -1,9 +1,10 @@
-"""Idempotency keys, and the digests that show whether a key is reused for the same request."""
+"""Idempotency keys: how long they hold, and the digests that show whether one is reused for the same request."""
 
 from __future__ import annotations
 
 import json
 from hashlib import blake2b
+from math import ceil, inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._base.validation import duration
@@ -14,19 +15,44 @@ if TYPE_CHECKING:
 
 MAX_KEY: Final = 256
 """Characters of an idempotency key."""
-_TTL: Final = 600.0
-"""Default seconds for which a Raft group retains a key: longer than the retries of a client."""
+DEFAULT_TTL: Final = 86_400_000.5
+"""Milliseconds for which a Raft group retains a key by default: 24 hours, as a durable actor does.
+
+Any other time is a whole number. So the half marks the expiry of a key that may be evicted at the group's limit. It is
+part of the stored format, and members of 0.13.0 carry it through their entries and snapshots.
+"""
+MIN_DEFAULT_TTL: Final = 600_000
+"""Milliseconds for which such a key holds even at that limit: longer than the retries of a client."""
+_MAX_TTL: Final = 1e11
+"""Seconds that stand for any longer time: 3,000 years, which a float still holds to the millisecond."""
 
 NEEDS_KEY: Final = "idempotency_ttl has no effect without an idempotency_key"
 SORTED_JSON: Final = json.JSONEncoder(sort_keys=True)
 
 
 class IdempotencyKey(NamedTuple):
-    """A key as a Raft group stores it. ``name`` includes the kind of call, and ``ttl`` is in milliseconds."""
+    """The key of one call. A Raft group gets its first three fields.
+
+    Args:
+        name: The program's key, after the kind of call.
+        fingerprint: The digest of the request.
+        ttl: Its time in milliseconds.
+        resend_until: The time on the event loop's clock by which a further attempt of this call must have ended.
+    """
 
     name: str
     fingerprint: str
-    ttl: int
+    ttl: float
+    resend_until: float = inf
+
+    def in_doubt(self, sent_at: float) -> IdempotencyKey:
+        """Return the key for the attempts after one that has started at ``sent_at``, and may have committed.
+
+        Once that attempt's receipt has expired, a further one would be applied too. So attempts end after half of the
+        time for which the key is certain to hold. The other half is for one that the leader gets late.
+        """
+        certain = MIN_DEFAULT_TTL if self.ttl == DEFAULT_TTL else self.ttl
+        return self._replace(resend_until=min(self.resend_until, sent_at + certain / 2 / 1_000))
 
 
 def check_key(key: object) -> str:
@@ -41,8 +67,8 @@ def key_for(kind: str, key: object, request: object, ttl: Timeout) -> Idempotenc
 
     Each ``kind`` of call has its own keys, so one order's ID can serve a transaction and a counter.
     """
-    seconds = _TTL if ttl is None else duration("idempotency_ttl", ttl)
-    return IdempotencyKey(f"{kind}/{check_key(key)}", digest(SORTED_JSON.encode(request)), int(seconds * 1_000))
+    milliseconds = DEFAULT_TTL if ttl is None else ceil(min(duration("idempotency_ttl", ttl), _MAX_TTL) * 1_000)
+    return IdempotencyKey(f"{kind}/{check_key(key)}", digest(SORTED_JSON.encode(request)), milliseconds)
 
 
 def digest(text: str) -> str:

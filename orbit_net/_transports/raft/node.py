@@ -21,6 +21,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.aio.failing_loops import checkpoint_failures, failure_checkpoint
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.contracts import Method, implements
+from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
@@ -60,6 +61,7 @@ from orbit_net._transports.raft.storage.contract import conflict_of, directory_o
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
+from orbit_net._transports.raft.system.clock import KeyClock, wall_time
 from orbit_net._transports.raft.system.evaluator import Evaluator
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system.support import MemberSupport
@@ -235,9 +237,10 @@ class RaftNode:
         self.config = config
         self.state_machine: AnyStateMachine = NoStateMachine() if state_machine is None else state_machine
         self.storage: Storage = MemoryStorage() if storage is None else storage
-        self.system = SystemState()
-        self.support = MemberSupport(str(node_id))
-        self.evaluator = Evaluator(self.system)
+        self.key_clock = KeyClock()
+        self.system = SystemState(config.max_idempotency_keys, self._on_receipt)
+        self.support = MemberSupport(str(node_id), self.key_clock)
+        self.evaluator = Evaluator(self.system, self.key_clock)
         self.evaluator.objection = lambda: self.support.objection(self.started().core.log.membership.members)
         self.replies = ReplyRouter()
         self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))
@@ -300,6 +303,7 @@ class RaftNode:
         if self._has_only_calls:
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
         core, conflict = await self._recover(config, _plain_names(self._first.voters, transport))
+        self.key_clock.report(str(self.node_id), wall_time())
         core.bootstrap.is_held = self.witnesses is not None
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self.driver = Driver(
@@ -790,6 +794,13 @@ class RaftNode:
         if self._has_only_calls and isinstance(message, VoteRequest | AppendEntriesRequest) and not message.context:
             message = completed_request(message, self.driver.core)
         return await self.replies.ask(message, self.driver.receive, size=size)
+
+    def _on_receipt(self, now: int) -> None:
+        self.key_clock.observe(now)
+        if observed.raft is not None:
+            from orbit_net._transports.raft.running.node_stats import emit_keys  # noqa: PLC0415 - loaded only when observed
+
+            emit_keys(str(self.node_id), self.system, now)
 
     def _on_turn(self) -> None:
         """After each driver iteration, publish state changes and wake callers whose condition now holds."""

@@ -35,7 +35,7 @@ from orbit_net._transports.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._transports.raft.sending.routing import ReplyQueue
-from orbit_net._transports.raft.system.support import FORMAT_METADATA
+from orbit_net._transports.raft.system.support import own_report
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.server import Server, ServerSettings, current_call
@@ -131,7 +131,7 @@ class RaftService(RaftConsensusBase):
         refusal: BaseException | None = None
         self._recognition.limit(stream)
         try:
-            await stream.send_initial_metadata(metadata=FORMAT_METADATA)
+            await stream.send_initial_metadata(metadata=own_report())
             async with anyio.create_task_group() as tasks:
                 end_last(stream, tasks.cancel_scope.cancel)  # the other calls may be waiting for entries
                 tasks.start_soon(replies.send_all, stream)

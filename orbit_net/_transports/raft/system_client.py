@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import time
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
 from orbit_net._transports.common.replication import Outcome, Verdict
 from orbit_net._transports.raft.applying.waiters import Applied
+from orbit_net._transports.raft.system.clock import LAG_ROW
 from orbit_net._transports.raft.system.entries import ENABLE, encode, new_id
 from orbit_net._transports.raft.system.evaluator import LeaderNotReady, too_large
 from orbit_net._transports.raft.system.receipts import NOT_STORED
@@ -83,9 +84,11 @@ class SystemClient:
 
     async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
         """Have the leader evaluate a request, once system entries are enabled."""
-        data = encode(new_id(), "request", key, request)
+        data = encode(new_id(), "request", key and key[:3], request)
         if len(data) > (limit := self._node.config.core.max_bytes):
             return Outcome(Verdict.TOO_LARGE, too_large(len(data), limit), 0)
+        if key is not None:
+            timeout = _limited(timeout, key)
         outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
         return outcome
 
@@ -102,8 +105,16 @@ class SystemClient:
 
     def receipt(self, key: IdempotencyKey) -> Outcome | None:
         """Return what a request with this key would get by this member's replica."""
-        receipt = self._node.system.receipts.find(key.name, time.time_ns() // 1_000_000)
+        receipt = self._node.system.receipts.find(key.name, self._key_time())
         return None if receipt is None else receipt.outcome(key.fingerprint)
+
+    def retention(self) -> float:
+        """Return the seconds for which keys with the default time hold at present."""
+        system = self._node.system
+        return system.receipts.retention(self._key_time(), system.max_keys)
+
+    def _key_time(self) -> int:
+        return self._node.key_clock.estimate(self.table.get(LAG_ROW))
 
     async def propose(self, command: bytes, key: IdempotencyKey, timeout: float) -> Applied:
         """Apply a command of the state machine unless its key has a receipt, and return the first result."""
@@ -111,11 +122,13 @@ class SystemClient:
         await self._enable(deadline)
         doubt: OutcomeUnknown | None = None
         while True:
-            request = encode(new_id(), "command", key, command.decode())
+            request = encode(new_id(), "command", key[:3], command.decode())
+            sent_at = anyio.current_time()
             try:
-                applied = await node.propose_encoded(request, timeout, forward=self._forward)
+                applied = await node.propose_encoded(request, _limited(timeout, key), forward=self._forward)
             except (OutcomeUnknown, LeaderNotReady) as error:
-                doubt = error if isinstance(error, OutcomeUnknown) else doubt
+                if isinstance(error, OutcomeUnknown):
+                    doubt, key = error, key.in_doubt(sent_at)
                 timeout = deadline - anyio.current_time() - node.config.tick
                 if timeout <= 0 or node.started().stopped:
                     raise doubt or ProposalDropped(str(error)) from None
@@ -126,6 +139,16 @@ class SystemClient:
             else:  # also a refusal is final: its entry follows those of the earlier copies
                 return _first_result(applied.result)
             await anyio.sleep(node.config.tick)
+
+
+def _limited(timeout: float, key: IdempotencyKey) -> float:
+    """Return the timeout of an attempt. Raises :class:`ProposalDropped` if its key may not outlast it."""
+    if key.resend_until == inf:
+        return timeout
+    left = _left(key.resend_until)
+    if not left:
+        raise ProposalDropped("the request is not resent, since its idempotency key may expire first")
+    return min(timeout, left)
 
 
 def _first_result(outcome: Outcome) -> Applied:

@@ -192,6 +192,6 @@ async def test_expired_receipts_are_evicted_in_bounded_steps_and_a_renewed_one_s
     receipts.add("0", "print", 9_000, 251, "null")
     sizes = []
     for _ in range(3):
-        receipts.evict(5_000)
+        receipts.evict(5_000, 1_000)
         sizes.append(len(receipts.by_name))
     assert (sizes, receipts.find("0", 5_000).log_index) == ([150, 50, 1], 251)

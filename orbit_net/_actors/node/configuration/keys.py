@@ -141,6 +141,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "max_snapshot": (Bytes(), "maximum size of a snapshot received from another node"),
         "proposal_timeout": (_TIME, "default timeout of a proposal"),
         "forward": (Flag(), "send the proposals and reads of `node.raft` to the leader"),
+        "max_idempotency_keys": (Count(), "idempotency keys of `node.raft` that the group retains"),
     },
     "transactions": {
         "timeout": (_TIME, "timeout of a transaction's prepare phase"),

@@ -85,6 +85,8 @@ def _facts(report: GetReportResponse) -> Iterator[tuple[str, Cell]]:
         yield "role", Cell(f"{raft.role} in term {raft.term}, leader {raft.leader or 'unknown'}")
         last, committed, applied = map(count, (raft.last_index, raft.commit_index, raft.applied_index))
         yield "log", Cell(f"{last} entries, {committed} committed, {applied} applied")
+        if raft.idempotency_keys:
+            yield "idempotency keys", Cell(f"{count(raft.idempotency_keys)}, held for {age(raft.key_retention)}")
     if report.embedded:
         yield "counters", Cell("calls and ended transactions are counted only while the node is polled")
     if (found := report.transactions) is not None:

@@ -69,6 +69,8 @@ class NodeFigures:
     """Committed entries that the state machine has not applied."""
     replication_lag: int | None = None
     """Entries in the leader's log that this node has not acknowledged."""
+    key_retention: int | None = None
+    """Seconds for which idempotency keys with the default time hold."""
     traffic: Traffic = field(default_factory=Traffic)
     actors: int | None = None
     invocations: float | None = None
@@ -171,6 +173,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
             term=raft.term,
             apply_lag=max(0, raft.commit_index - raft.applied_index),
             replication_lag=_replication_lag(report.node_id, leading),
+            key_retention=raft.key_retention or None,
         )
     if (reach := report.reach) is not None:
         figures = replace(figures, unreachable=reach.withdrawn, cannot_reach=[peer.node_id for peer in reach.failing])

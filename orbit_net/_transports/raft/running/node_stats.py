@@ -10,6 +10,7 @@ import anyio
 from orbit_net._base.observe.raft import (
     ApplyLag,
     EntryPhase,
+    KeysRetained,
     ProposalEnded,
     ProposalStarted,
     RaftCommitted,
@@ -25,6 +26,14 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit_net._transports.raft.core.messages import Context, Entry, Ready
+    from orbit_net._transports.raft.system.state import SystemState
+
+
+def emit_keys(node: str, system: SystemState, now: int) -> None:
+    """Emit the number of idempotency keys, and how long they hold at the key time ``now``."""
+    if observed.raft is not None and observed.raft[KeysRetained]:
+        receipts = system.receipts
+        observed.raft.tell(KeysRetained(node, len(receipts.by_name), receipts.retention(now, system.max_keys)))
 
 
 class ReportedWaiter(PendingRequest):

@@ -33,7 +33,7 @@ from orbit_net._transports.raft.core.messages import (
 )
 from orbit_net._transports.raft.peer_auth import is_from_other_cluster
 from orbit_net._transports.raft.storage.encoding import snapshot_membership_field
-from orbit_net._transports.raft.system.support import FORMAT_METADATA
+from orbit_net._transports.raft.system.support import own_report
 from orbit_net.errors import DecodeError, OrbitError, RpcError
 from orbit_net.proto.orbit.consensus import SnapshotChunkProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
@@ -233,7 +233,7 @@ class RaftPeer:
         """Run one stream. Returns True if it must be replaced, because the cluster ID that it presents is outdated."""
         failures: list[OrbitError] = []
         proven, is_outdated, metadata = False, False, self._metadata()
-        async with stub.exchange(metadata={**metadata, **FORMAT_METADATA}) as stream:
+        async with stub.exchange(metadata={**metadata, **own_report()}) as stream:
             stream.batch_writes = True
 
             async def receive() -> None:

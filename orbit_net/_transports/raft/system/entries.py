@@ -13,7 +13,8 @@ token                  ``writes`` of the row ``token``, with that fencing token 
 keyed                  ``repeat``: the index and the result of the first entry; or ``refusal``: a verdict, a reason
 ======== ============= ==========================================================================================
 
-A stamp has a key's name and fingerprint, the leader's time and the key's expiry, both in Unix milliseconds.
+A stamp has a key's name and fingerprint, the key time and the key's expiry, both in milliseconds. Before an entry with
+a stamp, the leader may append ``writes`` of its own, for the row of :mod:`.clock`.
 """
 
 from __future__ import annotations
@@ -59,6 +60,8 @@ def identity_of(command: bytes) -> bytes:
 
 ENABLE: Final = encode("00" * _ID_BYTES, "enable")
 """The first system entry of a log. It shows that every member has reported that it can apply such entries."""
+LEADERS_ID: Final = "ff" * _ID_BYTES
+"""The ID of an entry that no request has asked for."""
 ENABLE_MARK: Final = b"1"
 """Stands in the place of that entry's membership, on disk and on the wire. 0.12.0 cannot decode it, and so refuses a
 log in which it would take system entries for the program's commands. It also precedes the membership of a snapshot

@@ -18,8 +18,9 @@ from orbit_net._base.strict_json import write_json
 from orbit_net._transports.common.idempotency import IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.core.messages import Role, not_leader
-from orbit_net._transports.raft.system.entries import ENABLE, decode, encode
-from orbit_net._transports.raft.system.receipts import MAX_RECEIPTS, REUSED, Receipt
+from orbit_net._transports.raft.system.clock import LAG_ROW
+from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
+from orbit_net._transports.raft.system.receipts import REUSED, Receipt
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
@@ -28,12 +29,13 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.replication import Execute
     from orbit_net._transports.raft.core.messages import Context
     from orbit_net._transports.raft.core.raft import RaftCore
+    from orbit_net._transports.raft.system.clock import KeyClock
     from orbit_net._transports.raft.system.state import SystemState
 
 _TOKEN_ROW: Final = "token"
 _FULL: Final = (
-    f"the Raft group has {MAX_RECEIPTS:,} idempotency keys, or 256 MB of their results, and accepts a new one only "
-    "when one has expired: pass a shorter idempotency_ttl"
+    "the Raft group has {:,} idempotency keys, or 256 MB of their results, and accepts a new one only when one has "
+    "expired: pass a shorter idempotency_ttl, or raise max_idempotency_keys"
 )
 
 
@@ -58,8 +60,9 @@ class Evaluator:
         objection: Returns why some member may not understand system entries.
     """
 
-    def __init__(self, state: SystemState) -> None:
+    def __init__(self, state: SystemState, clock: KeyClock) -> None:
         self.state = state
+        self._clock = clock
         self.execute: Execute | None = None
         self.objection: Callable[[], str | None] = lambda: None
         self._term = 0
@@ -71,7 +74,7 @@ class Evaluator:
     def append(self, core: RaftCore, applied: int, request: bytes, now: int, context: Context = ()) -> int:
         """Evaluate a request, append its entry, and return the index. Raises like :meth:`RaftCore.propose`.
 
-        ``applied`` is the index of the replica, and ``now`` the time in Unix milliseconds.
+        ``applied`` is the index of the replica, and ``now`` the wall clock in Unix milliseconds.
         """
         if core.role is not Role.LEADER:
             raise not_leader(core.leader)
@@ -83,7 +86,7 @@ class Evaluator:
             raise LeaderNotReady("the Raft leader is still applying the entries of earlier terms; try again later")
         self._trim_overlay(core.term, applied)
         try:
-            plan = self._plan(request, core.log.last_index + 1, now, core.config.max_bytes)
+            plan = self._plan(core, request, now)
         except (ValueError, TypeError, LookupError) as error:
             raise ProposalDropped(f"the Raft leader {core.id} cannot evaluate the request: {error}") from error
         index = core.propose(plan.entry, timestamp=now, context=context)
@@ -117,30 +120,44 @@ class Evaluator:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def _plan(self, request: bytes, index: int, now: int, limit: int) -> _Plan:
+    def _plan(self, core: RaftCore, request: bytes, wall: int) -> _Plan:
         identity, kind, fields, value = decode(request)
         if not self.state.is_enabled:
             raise ValueError("the log has no entry that enables it")
-        key = None if fields is None else IdempotencyKey(*fields)
-        if key is not None and (entry := self._answer_for_key(identity, kind, key, now)) is not None:
-            return _Plan(entry)
+        key, now = None, 0
+        if fields is not None:
+            key, now = IdempotencyKey(*fields), self._key_time(core, wall)
+            if (entry := self._answer_for_key(identity, kind, key, now)) is not None:
+                return _Plan(entry)
+        index, limit = core.log.last_index + 1, core.config.max_bytes
         if kind == "command" and key is not None:
             plan = self._plan_command(identity, key, value, index, now)
         elif kind == "token":
-            plan = self._plan_token(identity, now)
+            plan = self._plan_token(identity, wall)
         else:
             plan = self._plan_writes(identity, key, value, index, now)
         if len(plan.entry) > limit:
             return _Plan(encode(identity, "refusal", Verdict.TOO_LARGE.value, too_large(len(plan.entry), limit)))
         return plan
 
+    def _key_time(self, core: RaftCore, wall: int) -> int:
+        """Return the key time. If its lag has changed, append an entry that stores it."""
+        row = self._read(LAG_ROW)
+        now = self._clock.now(core.term, row)
+        if (text := self._clock.outdated_row(now, row)) is not None:
+            writes = {LAG_ROW: text}
+            plan = _Plan(encode(LEADERS_ID, "writes", True, None, writes, None), writes)
+            self._add_to_overlay(core.propose(plan.entry, timestamp=wall), plan)
+        return now
+
     def _answer_for_key(self, identity: str, kind: str, key: IdempotencyKey, now: int) -> bytes | None:
         """Return the entry for a request that must not run."""
         stored = self.state.receipts.find(key.name, now)
         receipt = stored or self._receipts.get(key.name)
         if receipt is None:
-            is_full = self.state.receipts.is_full(now)
-            return encode(identity, "refusal", Verdict.KEYS_FULL.value, _FULL) if is_full else None
+            if self.state.receipts.is_full(now, self.state.max_keys):
+                return encode(identity, "refusal", Verdict.KEYS_FULL.value, _FULL.format(self.state.max_keys))
+            return None
         if stored is None and kind == "command":  # only the state machine will show whether the first one succeeds
             return None
         if receipt.fingerprint != key.fingerprint:
@@ -176,5 +193,5 @@ def too_large(size: int, limit: int) -> str:
     return f"its log entry needs {size:,} bytes, and the limit is {limit:,}"
 
 
-def _stamp(key: IdempotencyKey, now: int) -> tuple[str, str, int, int]:
+def _stamp(key: IdempotencyKey, now: int) -> tuple[str, str, int, float]:
     return key.name, key.fingerprint, now, now + key.ttl

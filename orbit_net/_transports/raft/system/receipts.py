@@ -1,19 +1,19 @@
-"""The receipts of idempotency keys. Times are those of the leaders, in Unix milliseconds."""
+"""The receipts of idempotency keys. Times are those of :mod:`.clock`, in milliseconds."""
 
 from __future__ import annotations
 
 import heapq
+from math import inf
 from typing import Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json
+from orbit_net._transports.common.idempotency import DEFAULT_TTL, MIN_DEFAULT_TTL
 from orbit_net._transports.common.replication import Outcome, Verdict
 
-MAX_RECEIPTS: Final = 1_000_000
-"""Receipts at which new keys are refused. They need about 400 MB."""
 MAX_RESULTS: Final = 268_435_456
-"""Characters of all results at which new keys are refused: a quarter of the default limit of a snapshot."""
+"""The limit on the characters of all results: a quarter of the default limit of a snapshot."""
 _EVICTIONS: Final = 100
-"""Expired receipts that one new receipt evicts at most, so that the first after a long pause stalls nothing."""
+"""Receipts that one new receipt evicts at most, so that the first after a long pause stalls nothing."""
 
 REUSED: Final = "the idempotency key was already used for another request"
 
@@ -22,7 +22,7 @@ class Receipt(NamedTuple):
     """The first success of a key, in the entry at ``log_index``. ``result`` is JSON, or empty if it had none."""
 
     fingerprint: str
-    expires: int
+    expires: float
     log_index: int
     result: str
 
@@ -43,13 +43,21 @@ def repetition(index: int, result: str) -> Outcome:
 
 
 class Receipts:
-    """The receipts by the names of their keys. None is evicted before it has expired."""
+    """The receipts by the names of their keys.
+
+    None is evicted before it has expired, with one exception. At a limit, the oldest key with the default time makes
+    room, once it has held for :data:`MIN_DEFAULT_TTL`. ``limit`` is the number of receipts at which that starts.
+    """
 
     def __init__(self) -> None:
-        self.by_name: dict[str, tuple[str, int, int, str]] = {}
+        self.by_name: dict[str, tuple[str, float, int, str]] = {}
         """The fields of each receipt. The garbage collector stops tracking a plain tuple, but not a named one."""
-        self._expiries: list[tuple[int, str]] = []  # a heap
+        self._defaults: list[tuple[float, str]] = []
+        """A heap of the expiries of the keys with the default time."""
+        self._others: list[tuple[float, str]] = []
         self._size = 0
+        self._evicted_until = -inf
+        """The expiry of the last receipt that was evicted early."""
 
     def find(self, name: str, now: int) -> Receipt | None:
         """Return a key's receipt, unless it has expired."""
@@ -59,28 +67,52 @@ class Receipts:
         receipt = Receipt(*fields)
         return receipt if now < receipt.expires else None
 
-    def is_full(self, now: int) -> bool:
-        """Return whether a limit is reached, and no receipt has expired."""
-        is_at_limit = len(self.by_name) >= MAX_RECEIPTS or self._size >= MAX_RESULTS
-        return is_at_limit and now < self._expiries[0][0]
+    def is_full(self, now: int, limit: float) -> bool:
+        """Return whether a limit is reached, and no receipt can be evicted."""
+        return self._is_at_limit(limit) and self._due(now, limit) is None
 
-    def add(self, name: str, fingerprint: str, expires: int, index: int, result: str) -> None:
+    def retention(self, now: int, limit: float) -> float:
+        """Return the seconds for which keys with the default time hold at present."""
+        expires = self._evicted_until
+        if self._defaults and self._is_at_limit(limit):
+            expires = self._defaults[0][0]
+        age = now - (expires - DEFAULT_TTL)
+        return min(max(age, MIN_DEFAULT_TTL), DEFAULT_TTL) // 1_000
+
+    def add(self, name: str, fingerprint: str, expires: float, index: int, result: str) -> None:
         """Add a receipt, or replace an expired one."""
         self._discard(name)
         self.by_name[name] = fingerprint, expires, index, result
         self._size += len(result)
-        heapq.heappush(self._expiries, (expires, name))
+        has_default_time = expires % 1 != 0
+        heapq.heappush(self._defaults if has_default_time else self._others, (expires, name))
 
-    def evict(self, now: int) -> None:
-        """Discard the receipts that have expired first."""
+    def evict(self, now: int, limit: float) -> None:
+        """Discard the receipts that have expired first, and at a limit the oldest ones with the default time."""
         evicted = 0
-        while evicted < _EVICTIONS and self._expiries and self._expiries[0][0] <= now:
-            expires, name = heapq.heappop(self._expiries)
+        while evicted < _EVICTIONS and (heap := self._due(now, limit)) is not None:
+            expires, name = heapq.heappop(heap)
             fields = self.by_name.get(name)
             # The expiry of a replaced receipt is in no snapshot, so it must not count.
             if fields is not None and Receipt(*fields).expires == expires:
                 self._discard(name)
                 evicted += 1
+                if expires > now:
+                    self._evicted_until = expires
+
+    def _due(self, now: int, limit: float) -> list[tuple[float, str]] | None:
+        """Return the heap whose first receipt is the next to be evicted, if any."""
+        if self._others and self._others[0][0] <= now:
+            return self._others
+        if not self._defaults:
+            return None
+        age = now - (self._defaults[0][0] - DEFAULT_TTL)
+        if age >= DEFAULT_TTL or (age >= MIN_DEFAULT_TTL and self._is_at_limit(limit)):
+            return self._defaults
+        return None
+
+    def _is_at_limit(self, limit: float) -> bool:
+        return len(self.by_name) >= limit or self._size >= MAX_RESULTS
 
     def _discard(self, name: str) -> None:
         if (fields := self.by_name.pop(name, None)) is not None:

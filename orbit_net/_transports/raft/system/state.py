@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_json
 from orbit_net._transports.common.replication import Outcome, Verdict
 from orbit_net._transports.raft.system.entries import decode
 from orbit_net._transports.raft.system.receipts import Receipts, repetition
 from orbit_net.errors import StateMachineFailed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 MAX_RESULT: Final = 262_144
 """Characters of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
@@ -22,9 +26,16 @@ class KeyedCommand(NamedTuple):
 
 
 class SystemState:
-    """The table and the receipts. ``is_enabled`` is whether the log has had a system entry."""
+    """The table and the receipts. ``is_enabled`` is whether the log has had a system entry.
 
-    def __init__(self) -> None:
+    Args:
+        max_keys: The limit on the receipts.
+        stamped: Called with the key time of each new receipt.
+    """
+
+    def __init__(self, max_keys: float = inf, stamped: Callable[[int], None] = lambda now: None) -> None:
+        self.max_keys = max_keys
+        self._stamped = stamped
         self.is_enabled = False
         self.table: dict[str, str] = {}
         self.receipts = Receipts()
@@ -92,8 +103,9 @@ class SystemState:
 
     def _add_receipt(self, index: int, stamp: list[Any], result: str) -> None:
         name, fingerprint, now, expires = stamp
-        self.receipts.evict(now)
+        self.receipts.evict(now, self.max_keys)
         self.receipts.add(name, fingerprint, expires, index, result)
+        self._stamped(now)
 
 
 def _stored(result: Any) -> str:

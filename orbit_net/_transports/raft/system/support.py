@@ -1,29 +1,43 @@
 """Tracks which members can apply system entries. One that cannot would pass them to its state machine.
 
-Over gRPC, both ends of an ``Exchange`` stream report that in their metadata.
+Over gRPC, both ends of an ``Exchange`` stream report that in their metadata, together with their wall clock.
 """
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._transports.raft.system.clock import wall_time
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from orbit_net._transports.raft.system.clock import KeyClock
+
 _FORMAT: Final = "orbit-raft-system-format"
-FORMAT_METADATA: Final = {_FORMAT: "1"}
+_CLOCK: Final = "orbit-raft-clock"
+_TIME: Final = re.compile(r"[0-9]{1,15}")
+
+
+def own_report() -> dict[str, str]:
+    """Return the metadata for a stream that is being opened."""
+    return {_FORMAT: "1", _CLOCK: str(wall_time())}
 
 
 class MemberSupport:
     """The latest reports of the peers of ``node``. Without ``is_reported``, all are taken as current."""
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, clock: KeyClock) -> None:
+        self._clock = clock
         self.is_reported = False
         self._supports = {node: True}
 
     def report(self, member: str, metadata: Mapping[str, Any]) -> None:
         """Record the metadata of a member's stream."""
         self._supports[member] = _FORMAT in metadata
+        if _TIME.fullmatch(wall := metadata.get(_CLOCK, "")):
+            self._clock.report(member, int(wall))
 
     def objection(self, members: Iterable[str]) -> str | None:
         """Return why system entries cannot be enabled in a group of ``members``."""
