@@ -56,6 +56,16 @@ class LoneGroup:
         """Whether the member has started, and is usable."""
         return self.member is not None and self._group.is_usable
 
+    @property
+    def cluster_id(self) -> int | None:
+        """The cluster ID, once the member has started."""
+        return None if self.member is None else self._group.cluster_id
+
+    @property
+    def is_sole_voter(self) -> bool:
+        """Whether the member is the only voter."""
+        return self._group.is_sole_voter
+
     async def wait_usable(self, timeout: float) -> None:
         """Start the member, and wait until it is usable."""
         self._wanted.set()

@@ -1,6 +1,7 @@
 """``transact(idempotency_key=)`` commits once, on every kind of participant."""
 
 import json
+from functools import partial
 
 import anyio
 import pytest
@@ -16,6 +17,7 @@ from orbit_net.errors import (
 from orbit_net.raft import KeyValueStore, UserCommand
 from support.embedded_nodes import member
 from support.replicated_nodes import ANN, BOB, TILL, bank, transfer
+from support.settle import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -67,8 +69,8 @@ async def test_function_runs_once_and_its_result_is_repeated(tmp_path, names, op
             return len(runs)
 
         for name in names * 2:
-            assert await nodes[name].transact(empty, idempotency_key="once") == {"took": 100}
-            assert await nodes[name].transact(idle, idempotency_key="idle") == 2
+            assert await nodes[name].transact(empty, idempotency_key="once", request="buy") == {"took": 100}
+            assert await nodes[name].transact(idle, idempotency_key="idle", request="buy") == 2
         assert runs == [100, None]
         with pytest.raises(TransactionRefused, match="already used"):
             await nodes["a"].transact(transfer(0), idempotency_key="once")
@@ -82,10 +84,10 @@ async def test_function_that_fails_because_the_first_call_has_committed_returns_
             return "sold"
 
         async def second(transaction):
-            await nodes["a"].transact(first, idempotency_key="order")
+            await nodes["a"].transact(first, idempotency_key="order", request="buy")
             raise LookupError("sold out")
 
-        assert await nodes["a"].transact(second, idempotency_key="order") == "sold"
+        assert await nodes["a"].transact(second, idempotency_key="order", request="buy") == "sold"
 
 
 @pytest.mark.parametrize("is_refused", [True, False], ids=["refusal of a host", "exception of the function"])
@@ -104,14 +106,14 @@ async def test_failure_that_the_first_call_may_have_caused_is_not_reported_witho
         return "sold"
 
     async def second(transaction):
-        await nodes["a"].transact(first, idempotency_key="order")
+        await nodes["a"].transact(first, idempotency_key="order", request="buy")
         if not is_refused:
             raise LookupError("sold out")
         return await first(transaction)
 
     async with bank(tmp_path, "a", hosts={"Till": "a"}) as nodes:
         monkeypatch.setattr(SystemClient, "submit", lossy)
-        assert await nodes["a"].transact(second, idempotency_key="order") == "sold"
+        assert await nodes["a"].transact(second, idempotency_key="order", request="buy") == "sold"
         assert (losses, await nodes.read("a", TILL)) == ([], [40])
 
 
@@ -130,7 +132,7 @@ async def test_result_that_no_repetition_could_return_aborts(tmp_path, result):
 
     async with bank(tmp_path, "a", hosts={}) as nodes:
         with pytest.raises(ConfigurationError, match="must return a JSON value"):
-            await nodes["a"].transact(work, idempotency_key="order")
+            await nodes["a"].transact(work, idempotency_key="order", request="buy")
         assert await nodes.read("a", ANN) == [100]
 
 
@@ -141,7 +143,9 @@ async def test_result_may_be_nested_as_deeply_as_any_json_value(tmp_path):
         return nested
 
     async with bank(tmp_path, "a", hosts={}) as nodes:
-        assert [await nodes["a"].transact(work, idempotency_key="order") for _ in range(2)] == [nested] * 2
+        assert [await nodes["a"].transact(work, idempotency_key="order", request="buy") for _ in range(2)] == [
+            nested
+        ] * 2
 
 
 @pytest.mark.parametrize("is_appended", [False, True])
@@ -167,6 +171,53 @@ async def test_unknown_outcome_is_resent_with_a_key_and_reported_without_one(tmp
         losses.extend(OutcomeUnknown("lost") for _ in range(1_000))
         with pytest.raises(TransactionInDoubt, match="lost"):
             await nodes["a"].transact(transfer(1), idempotency_key="other", within=0.05)
+
+
+async def test_key_of_a_function_answers_only_its_own_request(tmp_path):
+    async def charge(transaction):
+        await transaction.add_operation(ANN, "change", -30)
+        return "receipt of ann"
+
+    async def renamed(transaction):
+        raise AssertionError("it has run")
+
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        transact = partial(nodes["a"].transact, idempotency_key="order")
+        await transact(charge, request={"do": "charge", "for": "ann"})
+        assert await transact(renamed, request={"for": "ann", "do": "charge"}) == "receipt of ann"
+        for other in ({"do": "refund", "for": "ann"}, {"do": "charge", "for": "bob"}):
+            with pytest.raises(TransactionRefused, match="already used for another request"):
+                await transact(renamed, request=other)
+        for work, options, text in [
+            (charge, {}, "needs request="),
+            (charge, {"request": object()}, "must be a JSON value"),
+            (charge, {"request": 1, "idempotency_key": None}, "without an idempotency_key"),
+            (transfer(1), {"request": 1}, "only for a function"),
+        ]:
+            with pytest.raises(ConfigurationError, match=text):
+                await transact(work, **options)
+        assert await nodes.read("a", ANN) == [70]
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+async def test_call_is_not_resent_once_its_key_may_have_expired(tmp_path, monkeypatch, is_function):
+    submit = SystemClient.submit
+
+    async def slow_and_lost(client, request, key, timeout):
+        monkeypatch.setattr(SystemClient, "submit", submit)
+        await submit(client, request, key, timeout)
+        await until(lambda: client.receipt(key) is None)
+        raise OutcomeUnknown("lost")
+
+    async def pay(transaction):
+        await transaction.add_operation(ANN, "change", -30)
+
+    work, options = (pay, {"request": "pay"}) if is_function else (transfer(30), {})
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        monkeypatch.setattr(SystemClient, "submit", slow_and_lost)
+        with pytest.raises(TransactionInDoubt, match="lost"):
+            await nodes["a"].transact(work, idempotency_key="order", idempotency_ttl=0.01, **options)
+        assert await nodes.read("a", ANN) == [70]
 
 
 async def test_one_id_serves_a_transaction_and_a_command(tmp_path):

@@ -1,6 +1,8 @@
 """Transactions on replicated and hosted actors are atomic, and end without their coordinator."""
 
+import shutil
 from contextlib import suppress
+from functools import partial
 
 import anyio
 import pytest
@@ -8,9 +10,10 @@ import pytest
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
 from orbit_net.errors import OutcomeUnknown, TransactionAborted, TransactionInDoubt
+from orbit_net.raft import KeyValueStore
 from orbit_net.transactions import StateKind
 from support.replicated_nodes import ANN, TILL, Account, bank, transfer
-from support.settle import until
+from support.settle import elsewhere, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -58,7 +61,7 @@ async def test_refusal_of_a_host_that_rests_on_a_stale_read_is_retried(tmp_path)
         async def refund(transaction):
             amount = await transaction.read(ANN)
             if amount == 500:
-                await nodes["b"].transact([(ANN, "set", 5)])
+                await elsewhere(lambda: nodes["b"].transact([(ANN, "set", 5)]))
             await transaction.add_operation(TILL, "change", -amount)
 
         await nodes["c"].transact(refund)
@@ -111,6 +114,39 @@ async def test_replaced_coordinator_finishes_its_commit_and_no_operator_can_abor
         assert (await nodes["c"].get_transaction_state(identity)).kind.commits
         await until(lambda: not commits(nodes, "b"))
         assert await nodes.read("b", ANN, TILL) == [70, 130]
+
+
+@pytest.mark.parametrize("loss", ["empty folder", "older copy"])
+async def test_group_that_has_lost_a_commit_reports_no_abort_and_the_hosts_resolve_it(tmp_path, monkeypatch, loss):
+    """The sole voter c commits a sale between two hosts, of which only a gets the decision."""
+    hosts = {"Till": "a", "Account": "b"}
+    async with bank(tmp_path, started=False, hosts=hosts, voters=["c"]) as nodes:
+        await nodes.start("a", "b", wait=False)
+        await nodes.start("c", machine=KeyValueStore)
+        await nodes["c"].transact(transfer(0, ANN, TILL), idempotency_key="first")
+        await nodes.stop("c")
+        shutil.copytree(tmp_path / "c", tmp_path / "copy")
+        await nodes.start("c", machine=KeyValueStore)
+
+        async def without_b(submit):
+            await nodes.stop("b")
+            return await submit()
+
+        intercept(monkeypatch, without_b)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(partial(nodes["c"].transact, SALE, idempotency_key="sale"))
+            await until(lambda: nodes.nodes["a"].transactions.state(TILL) == 130)
+            tasks.cancel_scope.cancel()
+        await nodes.destroy("c")
+        if loss == "older copy":
+            shutil.copytree(tmp_path / "copy", tmp_path / "c")
+        await nodes.start("c", wait=False, machine=KeyValueStore)
+        await nodes.start("b")
+        await nodes.nodes["c"].wait_ready()
+        [identity] = in_doubt(nodes, "b")
+        assert (await engine_of(nodes["c"]).state_in_group(identity)).kind is StateKind.UNKNOWN
+        assert await nodes.nodes["b"].resolve_lost("c") == {identity: True}
+        assert await nodes.read("a", ANN, TILL) == [70, 130]
 
 
 async def test_abort_by_the_group_is_final_although_the_coordinator_submits_its_commit(tmp_path, monkeypatch):

@@ -13,7 +13,7 @@ from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
 from orbit_net.transactions import StateKind, TransactionOperation
 from support.embedded_nodes import secret
 from support.replicated_nodes import ANN, BOB, Account, bank, transfer
-from support.settle import until
+from support.settle import elsewhere, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -164,7 +164,7 @@ async def test_removed_actor_has_no_row(tmp_path):
 
 async def test_exception_of_apply_is_logged_on_the_leader_and_stops_no_node(tmp_path, caplog):
     async with bank(tmp_path) as nodes:
-        with pytest.raises(TransactionAborted, match="the cause is in the log of the Raft leader"):
+        with pytest.raises(TransactionAborted, match=f"the cause is in the log of default:{await nodes.leader()}"):
             await nodes[await nodes.follower()].transact([(ANN, "fail")])
         assert [str(record.exc_info[1]) for record in caplog.records if record.exc_info] == ["s3cret"]
         await nodes["a"].transact(transfer(1))
@@ -187,7 +187,7 @@ async def test_function_runs_again_if_what_it_has_read_has_changed(tmp_path):
         async def move_all(transaction):
             seen.append(await transaction.read(ANN))
             if len(seen) == 1:
-                await nodes["b"].transact([(ANN, "change", -40)])
+                await elsewhere(lambda: nodes["b"].transact([(ANN, "change", -40)]))
             for actor, kind, amount in transfer(seen[-1]):
                 await transaction.add_operation(actor, kind, amount)
             return seen[-1]

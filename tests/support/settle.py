@@ -7,6 +7,7 @@ import sys
 import anyio
 from anyio.lowlevel import checkpoint
 
+from orbit_net._transports.common import repetition
 from support.timeouts import HANG
 
 _COUNTS_REFERENCES = sys.implementation.name == "cpython"
@@ -79,3 +80,12 @@ async def assert_no_leaks(*owners, seconds=HANG):
         await until(lambda: not any(leaks(owner) for owner in owners), seconds=seconds)
     except TimeoutError:
         raise AssertionError([leaks(owner) for owner in owners]) from None
+
+
+async def elsewhere(work):
+    """Await ``work()`` as another request would: outside the run of the transaction's function that calls this."""
+    token = repetition._current.set(None)
+    try:
+        return await work()
+    finally:
+        repetition._current.reset(token)

@@ -27,6 +27,8 @@ _MAX_TTL: Final = 1e11
 """Seconds that stand for any longer time: 3,000 years, which a float still holds to the millisecond."""
 
 NEEDS_KEY: Final = "idempotency_ttl has no effect without an idempotency_key"
+NOT_RESENT: Final = "the request is not resent, since its idempotency key may expire first"
+REUSED: Final = "the idempotency key was already used for another request"
 SORTED_JSON: Final = json.JSONEncoder(sort_keys=True)
 
 

@@ -71,13 +71,22 @@ class Group(Protocol):
     def is_usable(self) -> bool:
         """Whether :meth:`wait_usable` would return immediately."""
 
+    @property
+    def cluster_id(self) -> int | None:
+        """The group's cluster ID. It is None only before the member has been usable for the first time."""
+
+    @property
+    def is_sole_voter(self) -> bool:
+        """Whether this member is the only voter."""
+
     async def wait_usable(self, timeout: float) -> None:
         """Wait until a leader is known, and all members understand requests. No error leaves a request in doubt."""
 
     async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
         """Have the leader evaluate a JSON value, and return once this member has applied the outcome.
 
-        The request takes effect at most once, and never after a later request of this member.
+        The request takes effect at most once, and never after a later request of this member. It is not sent after
+        the key's ``resend_until``.
         """
 
     async def read_index(self, timeout: float) -> None:

@@ -13,6 +13,7 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._transports.common.feature_settings import RaftConfig
 from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
+from orbit_net._transports.common.repetition import is_repeatable, repeated_write
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._transports.raft.members.changes import node_named
@@ -202,9 +203,9 @@ class RaftConsensus(Openable):
         With ``RaftConfig(forward=True)``, any member accepts commands other than changes of members, and the call waits
         through an election. ``forward=False`` exempts this call, so that it fails unless this node is the leader.
 
-        A command with an ``idempotency_key`` is applied once. For ``idempotency_ttl``, by default ten minutes, a
+        A command with an ``idempotency_key`` is applied once. For ``idempotency_ttl``, by default 24 hours, a
         repetition on any member returns the first index and result, which must be a JSON value. Such a call resends its
-        command until ``timeout``. A command that raises does not use up its key.
+        command until ``timeout``, while its key holds. A command that raises does not use up its key.
 
         Raises:
             NotLeader: This node is not the leader, and did not forward to one. The command will not be applied.
@@ -216,7 +217,8 @@ class RaftConsensus(Openable):
             RaftError: The node had already stopped.
             EncodeError: The command is no JSON value, has the form of one of Raft's own, or is unknown to the node's
                 plain :class:`KeyValueStore`. It was not appended.
-            ConfigurationError: The node was not started, or has no state machine. The command was not appended.
+            ConfigurationError: The node was not started, or has no state machine; or a transaction's function
+                proposes without a key. The command was not appended.
         """
         if idempotency_key is not None:
             return await self._propose_once(command, idempotency_key, idempotency_ttl, timeout, forward=forward)
@@ -226,6 +228,8 @@ class RaftConsensus(Openable):
             return Applied(await self.add_node(command.node_id, command.address, timeout=timeout), None)
         if isinstance(command, NodeLeave):
             return Applied(await self.remove_node(command.node_id, timeout=timeout), None)
+        if is_repeatable():
+            raise repeated_write("propose a command")
         return await self._node.propose(command, timeout=timeout, forward=forward)
 
     @checkpoint_failures

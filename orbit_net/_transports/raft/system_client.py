@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._transports.common.idempotency import NOT_RESENT
 from orbit_net._transports.common.replication import Outcome, Verdict
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.system.clock import LAG_ROW
@@ -45,6 +46,18 @@ class SystemClient:
         """Whether a leader is known, and system entries are enabled."""
         driver = self._node.driver
         return driver is not None and driver.core.leader is not None and self._node.system.is_enabled
+
+    @property
+    def cluster_id(self) -> int | None:
+        """The cluster ID, once an applied entry shows that it is committed."""
+        driver = self._node.driver
+        return driver.core.cluster_id.number if driver is not None and self._node.system.is_enabled else None
+
+    @property
+    def is_sole_voter(self) -> bool:
+        """Whether this member is the only voter."""
+        core = self._node.started().core
+        return core.log.membership.voters == {core.id}
 
     async def wait_usable(self, timeout: float) -> None:
         """Wait for a leader, and enable system entries."""
@@ -147,7 +160,7 @@ def _limited(timeout: float, key: IdempotencyKey) -> float:
         return timeout
     left = _left(key.resend_until)
     if not left:
-        raise ProposalDropped("the request is not resent, since its idempotency key may expire first")
+        raise ProposalDropped(NOT_RESENT)
     return min(timeout, left)
 
 

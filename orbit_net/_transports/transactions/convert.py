@@ -266,7 +266,9 @@ class TransactionMessageConverter:
                 return TransactionMessageProto(read=ReadMessage(transaction_id=of))
             case ActorState():
                 return TransactionMessageProto(
-                    actor_state=ActorStateMessage(transaction_id=of, state=encodable(message.state))
+                    actor_state=ActorStateMessage(
+                        transaction_id=of, state=encodable(message.state), is_initial=message.is_initial
+                    )
                 )
 
     @staticmethod
@@ -342,7 +344,7 @@ def _status_response(field: str, part: StatusResponseMessage) -> StatusResponse:
 
 def _actor_state(field: str, part: ActorStateMessage) -> ActorState:
     _json(f"{field}.state", part.state)
-    return ActorState(_id(field, part), part.state)
+    return ActorState(_id(field, part), part.state, part.is_initial)
 
 
 _KINDS: dict[str, Callable[[str, Any], TransactionMessage]] = {

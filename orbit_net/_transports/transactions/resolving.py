@@ -14,7 +14,9 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.validation import invalid_argument, several
 from orbit_net._transports.transactions.convert import TransactionIdConverter, TransactionStateConverter
+from orbit_net._transports.transactions.core.messages import QueryStatus, StateKind, StatusResponse
 from orbit_net._transports.transactions.participating.participants import host_of
+from orbit_net._transports.transactions.sending.grpc_transport import ask_for_outcome
 from orbit_net._transports.transactions.serving.status import status_of
 from orbit_net._transports.transactions.transaction_id import is_decided_by_group
 from orbit_net.errors import ConfigurationError, OrbitError, TransactionRefused
@@ -62,9 +64,18 @@ class Resolution:
         lost = self._find(coordinator, witnesses | listed | seen)
         if lost in listed:  # one that is only down may still have its decisions
             witnesses.add(lost)
-        # A Raft group may have committed what no host has yet, and its transactions end without an operator.
-        orphans = [each for each in in_doubt if each.coordinator == lost and not is_decided_by_group(each)]
+        orphans = [each for each in in_doubt if each.coordinator == lost and await self._is_orphan(each)]
         return await self._resolve(orphans, sorted(witnesses))
+
+    async def _is_orphan(self, identity: TransactionId) -> bool:
+        """Return whether only the hosts can know an outcome. A Raft group may have committed what no host has yet."""
+        if not is_decided_by_group(identity):
+            return True
+        try:
+            reply = await ask_for_outcome(self._node.sender, identity.coordinator, QueryStatus(identity))
+        except OrbitError:
+            return False  # the group ends it once it is back
+        return isinstance(reply, StatusResponse) and reply.state.kind is StateKind.UNKNOWN
 
     def _find(self, given: object, known: Collection[NodeId]) -> NodeId:
         """Return the node with this ID, printed ID or key."""

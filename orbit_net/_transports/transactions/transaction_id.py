@@ -37,6 +37,10 @@ _MARK_START: Final = 24
 _VERSION: Final = 14
 _GROUP_VERSION: Final = "8"
 """The position of a UUID's version, and the version for custom uses (RFC 9562 §5.8)."""
+_VARIANT: Final = 19
+_NAMING_VARIANT: Final = "e"
+"""The position of a UUID's variant, and the one of format 2, whose last 24 bits name its group. Format 1 has 8 to b."""
+_GROUP_START: Final = 30
 SLOT_BITS: Final = 16
 """The low bits of a log ID, in which alone the slots of a shared log differ."""
 SHARED_NUMBERS: Final = 1 << 62
@@ -203,6 +207,20 @@ def is_decided_by_group(identity: TransactionId) -> bool:
     return identity.id[_VERSION] == _GROUP_VERSION and identity.log_id != 0
 
 
+def is_of_other_group(identity: TransactionId, cluster_id: int) -> bool:
+    """Return whether a transaction's ID names another Raft group than the one with ``cluster_id``."""
+    return _names_group(identity.id) and identity.id[_GROUP_START:] != _group_mark(cluster_id)
+
+
+def _names_group(uuid: str) -> bool:
+    return uuid[_VERSION] == _GROUP_VERSION and uuid[_VARIANT] == _NAMING_VARIANT
+
+
+def _group_mark(cluster_id: int) -> str:
+    """Return 24 bits of a hash, which do not reveal the cluster ID."""
+    return blake2b(str(cluster_id).encode(), digest_size=3).hexdigest()
+
+
 def family_of(log_id: int) -> int:
     """Return what the IDs of the slots of one shared log have in common."""
     return log_id >> SLOT_BITS << SLOT_BITS
@@ -215,21 +233,28 @@ def random_uuid(random: Random | None = None) -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 
-def marked_uuid(log_id: int, random: Random | None, *, is_for_group: bool = False) -> str:
+def marked_uuid(log_id: int, random: Random | None, *, group: int | None = None) -> str:
     """Return a new UUID that :func:`is_marked` recognises as belonging to this decision log, or run of one.
 
     Orbit-RS participants omit the log ID from their messages. The mark still distinguishes the log's transactions from
     those that a program coordinates manually. It is a hash, so it does not reveal the log ID.
+
+    ``group`` is the cluster ID of the Raft group that decides the transaction. It takes half of the mark.
     """
     start = random_uuid(random)[:_MARK_START]
-    if is_for_group:
-        start = start[:_VERSION] + _GROUP_VERSION + start[_VERSION + 1 :]
-    return start + _mark(start, log_id)
+    if group is None:
+        return start + _mark(start, log_id)
+    digits = list(start)
+    digits[_VERSION] = _GROUP_VERSION
+    digits[_VARIANT] = _NAMING_VARIANT
+    start = "".join(digits)
+    return (start + _mark(start, log_id))[:_GROUP_START] + _group_mark(group)
 
 
 def is_marked(uuid: str, log_id: int) -> bool:
     """Return whether :func:`marked_uuid` has returned a UUID for this decision log."""
-    return uuid[_MARK_START:] == _mark(uuid[:_MARK_START], log_id)
+    mark = uuid[_MARK_START:_GROUP_START] if _names_group(uuid) else uuid[_MARK_START:]
+    return _mark(uuid[:_MARK_START], log_id).startswith(mark)
 
 
 def _mark(start: str, log_id: int) -> str:

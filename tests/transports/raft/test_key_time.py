@@ -117,7 +117,7 @@ async def test_oldest_key_with_the_default_time_makes_room_after_ten_minutes(wal
         await anyio.sleep(5 * MINUTE)
         await count(nodes, "second")
         await start_alone(nodes)
-        with pytest.raises(ProposalDropped, match="has 3 idempotency keys.*max_idempotency_keys"):
+        with pytest.raises(ProposalDropped, match=r"has 3 idempotency keys.*max_idempotency_keys"):
             await count(nodes, "third")
         assert await count(nodes, "first") == 1
         await anyio.sleep(15 * MINUTE)

@@ -26,6 +26,7 @@ from orbit_net.transactions import (
     TransactionVoteConverter,
 )
 from support.by_hand import without_streams
+from support.settle import elsewhere
 from support.tx_logs import memory_logs
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
@@ -219,7 +220,7 @@ async def test_refusal_that_follows_from_a_stale_read_is_retried(order):
             attempts.append(transaction)
             price = await transaction.read(B) + 1
             if len(attempts) == 1:
-                await world.transact([(B, "change", -50)])
+                await elsewhere(lambda: world.transact([(B, "change", -50)]))
             operations = [(A, "change", -price), (B, "change", price)]
             for index in order:
                 await transaction.add_operation(*operations[index])

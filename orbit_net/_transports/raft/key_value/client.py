@@ -10,6 +10,7 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, duration, invalid_argument
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
+from orbit_net._transports.common.repetition import is_repeatable, repeated_write
 from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import peek
@@ -96,7 +97,8 @@ class ReplicatedKeyValue:
         """Add ``by`` to the integer under a key, or to 0, and return the new number. One call counts at most once.
 
         A repetition with the same ``idempotency_key`` returns the first result, as for :meth:`RaftConsensus.propose`.
-        Raises :class:`ConfigurationError`, and changes nothing, if the key has a value that is no integer.
+        Raises :class:`ConfigurationError`, and changes nothing, if the key has a value that is no integer, or if a
+        transaction's function calls it without an ``idempotency_key``.
         """
         _check_key(key)
         self._check_machine()
@@ -106,6 +108,8 @@ class ReplicatedKeyValue:
         if idempotency_key is None:
             if idempotency_ttl is not None:
                 raise ConfigurationError(NEEDS_KEY)
+            if is_repeatable():
+                raise repeated_write("increment a key")
             idempotency_key, idempotency_ttl = new_id(), 2 * timeout  # only this call's own resends have it
         command = {"orbit.Increment": {"key": key, "by": by}}
         once = key_for("increment", idempotency_key, command, idempotency_ttl)

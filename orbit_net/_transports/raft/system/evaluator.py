@@ -15,12 +15,12 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import write_json
-from orbit_net._transports.common.idempotency import IdempotencyKey
+from orbit_net._transports.common.idempotency import REUSED, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.core.messages import Role, not_leader
 from orbit_net._transports.raft.system.clock import LAG_ROW
 from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
-from orbit_net._transports.raft.system.receipts import REUSED, Receipt
+from orbit_net._transports.raft.system.receipts import Receipt
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:

@@ -7,15 +7,13 @@ from math import inf
 from typing import Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json
-from orbit_net._transports.common.idempotency import DEFAULT_TTL, MIN_DEFAULT_TTL
+from orbit_net._transports.common.idempotency import DEFAULT_TTL, MIN_DEFAULT_TTL, REUSED
 from orbit_net._transports.common.replication import Outcome, Verdict
 
 MAX_RESULTS: Final = 268_435_456
 """The limit on the characters of all results: a quarter of the default limit of a snapshot."""
 _EVICTIONS: Final = 100
 """Receipts that one new receipt evicts at most, so that the first after a long pause stalls nothing."""
-
-REUSED: Final = "the idempotency key was already used for another request"
 
 
 class Receipt(NamedTuple):

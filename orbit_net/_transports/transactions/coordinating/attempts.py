@@ -15,11 +15,14 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._base.validation import Timeout, duration
+from orbit_net._transports.common.repetition import FunctionRun
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
+from orbit_net._transports.transactions.core.read import reading
+from orbit_net._transports.transactions.transaction_id import random_uuid
 from orbit_net.errors import ConfigurationError, OrbitError, TransactionAborted, TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 
     from orbit_net._transports.common.idempotency import IdempotencyKey
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
@@ -31,6 +34,8 @@ T = TypeVar("T")
 
 _WITHIN: Final = 30.0
 """The default time limit for starting another attempt, in seconds."""
+_READ_GRACE: Final = 2.0
+"""Seconds after that limit in which the last attempt of a snapshot can end by itself, and so name its cause."""
 _INITIAL_BACKOFF: Final = 0.01
 _MAX_BACKOFF: Final = 0.5
 _QUICK_ATTEMPTS: Final = 6
@@ -64,6 +69,15 @@ class Attempts:
         """Commit operations, and return what the actors have sent with their votes."""
         return await self._repeat(partial(self._commit_once, operations))
 
+    async def snapshot(
+        self, actors: Collection[AddressableReference], *, is_replicated: bool
+    ) -> Mapping[AddressableReference, str]:
+        """Return the states of at least one actor. No outcome is at stake, so that ends soon after the call's time."""
+        with anyio.CancelScope(deadline=self._end + _READ_GRACE):
+            return await self.commit([reading(random_uuid(), actor) for actor in actors])
+        reason = f"the snapshot timed out after {self._end - self._start:g} s: a host is silent, or an actor is locked"
+        raise TransactionAborted(reason, retryable=True)
+
     async def _commit_once(
         self, operations: Sequence[TransactionOperation], attempt: Attempt
     ) -> Mapping[AddressableReference, str]:
@@ -81,11 +95,14 @@ class Attempts:
 
         return (await self._in_transaction(add_all, attempt)).states
 
-    async def run(self, function: Callable[[OpenTransaction], Awaitable[T]]) -> T:
-        """Run a program's function in a transaction until that commits, and return its last result."""
+    async def run(self, function: Callable[[OpenTransaction], Awaitable[T]], request: object) -> T:
+        """Run a program's function in a transaction until that commits, and return its last result.
+
+        ``request`` is what an idempotency key stands for.
+        """
 
         async def call(transaction: OpenTransaction) -> T:
-            with self._engine.while_active(transaction.id):
+            with self._engine.while_active(transaction.id), FunctionRun():
                 pending = function(transaction)
                 if not isawaitable(pending):
                     raise ConfigurationError("transact() needs an 'async def' function that has no 'yield'")

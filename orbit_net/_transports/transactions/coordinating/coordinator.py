@@ -15,25 +15,23 @@ What follows a fault of the coordinator:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
+
+from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
-from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._transports.common.idempotency import NEEDS_KEY
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
-from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine, check_not_repeated
 from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, operations_of
-from orbit_net._transports.transactions.core.read import reading
-from orbit_net._transports.transactions.transaction_id import random_uuid
+from orbit_net._transports.transactions.coordinating.snapshots import distinct_actors, for_each
 from orbit_net.errors import ConfigurationError, TransactionRefused
-from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
     from contextlib import AbstractAsyncContextManager
     from random import Random
 
@@ -52,7 +50,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net._transports.transactions.transport import TransactionMessageSender
     from orbit_net.errors import OrbitError
-    from orbit_net.model import NodeId
+    from orbit_net.model import AddressableReference, NodeId
 
 T = TypeVar("T")
 
@@ -205,7 +203,8 @@ class TransactionCoordinator(Openable):
     ) -> AbstractAsyncContextManager[OpenTransaction]:
         """Return a context manager for a transaction that commits on normal exit and aborts on an exception.
 
-        Raises like :meth:`commit_transaction`. An exception from the block propagates.
+        Raises like :meth:`commit_transaction`. An exception from the block propagates, unless the block's reads may not
+        have been of one instant. It is then the cause of a ``retryable`` :class:`TransactionAborted`.
         """
         return self._engine.transaction(timeout, previous_attempts, Attempt())
 
@@ -229,6 +228,7 @@ class TransactionCoordinator(Openable):
         vote_timeout: Timeout = None,
         idempotency_key: str | None = None,
         idempotency_ttl: Timeout = None,
+        request: object = None,
     ) -> T: ...
 
     @checkpoint_failures
@@ -240,12 +240,14 @@ class TransactionCoordinator(Openable):
         vote_timeout: Timeout = None,
         idempotency_key: str | None = None,
         idempotency_ttl: Timeout = None,
+        request: object = None,
     ) -> Any:
         """Commit operations as one transaction, retrying conflicts and outages. It returns only after a commit.
 
         If the operations depend on a read, pass an async function of an :class:`OpenTransaction`. It runs once for each
-        attempt, so it should have no other effects. Its own exceptions abort the transaction and are not retried. It is
-        cancelled if its transaction ends first, as at ``config.idle_timeout``.
+        attempt, so it should have no other effects: ``increment()``, ``propose()`` and another transaction's changes
+        need an idempotency key there. Its own exceptions abort the transaction, and are retried only if its reads may
+        not have been of one instant. It is cancelled if its transaction ends first, as at ``config.idle_timeout``.
 
         Raises like :meth:`commit_transaction`. After :class:`TransactionAborted` or :class:`TransactionRefused`, as
         above ``max_operations``, nothing has changed. If the caller is cancelled, the transaction may have committed.
@@ -257,8 +259,10 @@ class TransactionCoordinator(Openable):
             vote_timeout: The time for which each attempt waits for its votes, by default ``config.timeout``.
             idempotency_key: Makes the call commit once, on a node with a Raft group. A repetition on any member returns
                 the first result, which for a function must be a JSON value. An abort does not use up the key. With
-                another list of operations, a used key raises :class:`TransactionRefused`.
-            idempotency_ttl: How long the group retains the key, by default ten minutes.
+                other operations or another ``request``, a used key raises :class:`TransactionRefused`.
+            idempotency_ttl: How long the group retains the key, by default 24 hours.
+            request: Required for a function with a key: a JSON value that specifies what is asked, and for whom, such
+                as ``["refund", user.id, order.id]``. The key answers only a call with an equal value.
 
         Returns:
             The function's result. For a list, the JSON text that each actor has sent with its vote, such as the result
@@ -282,8 +286,15 @@ class TransactionCoordinator(Openable):
             raise ConfigurationError(NEEDS_KEY)
         attempts = self._attempts(within, vote_timeout, idempotency_key, idempotency_ttl)
         if callable(operations):
-            return await attempts.run(operations)
-        return await attempts.commit(operations_of(operations, self.config.max_operations))
+            if request is not None and idempotency_key is None:
+                raise ConfigurationError("request= has no effect without an idempotency_key")
+            return await attempts.run(operations, request)
+        if request is not None:
+            raise ConfigurationError("request= is only for a function: a list of operations is its own request")
+        checked = operations_of(operations, self.config.max_operations)
+        if idempotency_key is None:
+            check_not_repeated(checked)
+        return await attempts.commit(checked)
 
     def _attempts(self, within: Timeout, vote_timeout: Timeout, key: str | None, ttl: Timeout) -> Attempts:
         if key is not None:
@@ -300,7 +311,7 @@ class TransactionCoordinator(Openable):
         sender's error if the actor is unreachable, :class:`TransactionRefused` if it cannot be read or the transaction
         has already changed it, and otherwise like :meth:`add_operation`.
         """
-        return await self._engine.read(transaction_id, actor)
+        return await self._engine.read(transaction_id, actor, Attempt())
 
     @checkpoint_failures
     async def snapshot(
@@ -310,22 +321,27 @@ class TransactionCoordinator(Openable):
 
         Replicated actors alone are read without a write, and so are the actors of one host while none is locked.
         Otherwise it runs a read-only transaction, which costs as much as one that writes, and retries it after a
-        conflict. Raises like :meth:`commit_transaction`.
+        conflict. Only replicated actors may exceed ``config.max_operations``.
+
+        Raises like :meth:`commit_transaction`, at the latest about 2 s after ``within``, which is 30 s by default.
         """
-        wanted: dict[AddressableReference, None] = {}
-        if not isinstance(actors, Iterable):
-            raise invalid_argument("actors", actors, "a list of AddressableReference")
-        for actor in actors:
-            instance("an actor", actor, AddressableReference, optional=False)
-            wanted[actor] = None
-            if len(wanted) > self.config.max_operations:
-                raise TransactionRefused(f"a snapshot has at most max_operations ({self.config.max_operations}) actors")
-        reads = [reading(random_uuid(), actor) for actor in wanted]
-        states = await self._attempts(within, None, None, None).commit(reads)
-        for actor in wanted:
-            if actor not in states:
+        engine, attempts = self._engine, self._attempts(within, None, None, None)
+        wanted, is_replicated = await distinct_actors(actors, self.config.max_operations, engine.replicated_types)
+        if not wanted:
+            await checkpoint()
+            engine.check_serving()
+            return {}
+        texts = await attempts.snapshot(wanted, is_replicated=is_replicated)
+        states = {}
+
+        def parse(actor: AddressableReference) -> None:
+            text = texts.get(actor)
+            if text is None:
                 raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
-        return {actor: read_json(states[actor]) for actor in wanted}
+            states[actor] = read_json(text)
+
+        await for_each(wanted, parse)
+        return states
 
     # --- interface to the service ----------------------------------------------------------------
 

@@ -20,6 +20,7 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, duration, instance
 from orbit_net._transports.common.feature_settings import TransactionConfig
+from orbit_net._transports.common.repetition import is_repeatable, repeated_write
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
@@ -40,7 +41,7 @@ from orbit_net._transports.transactions.core.messages import (
     TransactionState,
     Vote,
 )
-from orbit_net._transports.transactions.core.read import reading
+from orbit_net._transports.transactions.core.read import InitialText, is_read
 from orbit_net._transports.transactions.core.records import Decided
 from orbit_net._transports.transactions.core.texts import check_actor
 from orbit_net._transports.transactions.core.transaction import Phase
@@ -71,12 +72,13 @@ from orbit_net.errors import (
 from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
     from contextvars import Context
     from random import Random
 
     from orbit_net._transports.transactions.core.coordinator import CoordinatorEffects
     from orbit_net._transports.transactions.core.effects import News
+    from orbit_net._transports.transactions.core.read_set import ReadSet
     from orbit_net._transports.transactions.core.records import DecisionRecord, StoredDecisions
     from orbit_net._transports.transactions.core.transaction import Transaction
     from orbit_net._transports.transactions.storage.log import DecisionLog
@@ -91,6 +93,12 @@ _REFUSED_REMEDY: Final = (
 )
 
 
+def check_not_repeated(operations: Iterable[TransactionOperation]) -> None:
+    """Raise :class:`ConfigurationError` if another transaction's function would commit these changes in each run."""
+    if is_repeatable() and not all(map(is_read, operations)):
+        raise repeated_write("commit another transaction")
+
+
 class CoordinatorEngine(Openable):
     """Implements :class:`~orbit_net.transactions.TransactionCoordinator`, which documents the methods of the same name.
 
@@ -98,6 +106,7 @@ class CoordinatorEngine(Openable):
     """
 
     _core_class = DispatchedCore
+    replicated_types: Collection[str] = ()
 
     def __init__(
         self,
@@ -277,17 +286,18 @@ class CoordinatorEngine(Openable):
         """Start a transaction and return its ID."""
         return await self._begin(timeout, previous_attempts, Attempt())
 
-    def _is_for_group(self, attempt: Attempt) -> bool:
-        """Return whether a Raft group is to decide a transaction. Only a subclass has one."""
-        return False
+    async def _deciding_group(self, attempt: Attempt) -> int | None:
+        """Return the cluster ID of the Raft group that is to decide a transaction. Only a subclass has one."""
+        return None
 
     async def _begin(self, timeout: Timeout, previous_attempts: int, attempt: Attempt) -> TransactionId:
         votes = None if timeout is None else duration("timeout", timeout)
         await self.before_begin()
+        group = await self._deciding_group(attempt)
         self.check_serving()
         if not self._has_log:
             raise without_log(f"{self.node_id} cannot coordinate transactions", "log=MemoryLog()")
-        identity = self.new_id(previous_attempts, is_for_group=self._is_for_group(attempt))
+        identity = self.new_id(previous_attempts, group=group)
         self._core.begin(identity, current_backend().clock(), votes)
         self.driver.nudge()
         if observed.transactions is not None:
@@ -296,7 +306,7 @@ class CoordinatorEngine(Openable):
             identity = emit_begin(self._core.transactions[identity], self.node_id)
         return identity
 
-    def new_id(self, previous_attempts: int = 0, *, is_for_group: bool = False) -> TransactionId:
+    def new_id(self, previous_attempts: int = 0, *, group: int | None = None) -> TransactionId:
         """Return an ID that no transaction of the log has."""
         number = self._core.next_number()
         log_id = self._core.log_id
@@ -304,7 +314,7 @@ class CoordinatorEngine(Openable):
         if not log_id:
             # Participants order the transactions of a log without an ID by this time, so it must not go back.
             now_ms = self._latest_ms = max(self._latest_ms, now_ms)
-        uuid = marked_uuid(self._run_id or log_id, self.random, is_for_group=is_for_group)
+        uuid = marked_uuid(self._run_id or log_id, self.random, group=group)
         return TransactionId(uuid, self.node_id, now_ms, log_id, number, previous_attempts)
 
     def has_issued(self, identity: TransactionId) -> bool:
@@ -325,7 +335,18 @@ class CoordinatorEngine(Openable):
     @checkpoint_failures
     async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
         """Commit a transaction, and wait for its outcome."""
-        return (await self._commit(transaction_id, Attempt())).result()
+        attempt = Attempt()
+        self._finish_operations(self._core.transactions.get(transaction_id), attempt)
+        return (await self._commit(transaction_id, attempt)).result()
+
+    def _finish_operations(self, transaction: Transaction | None, attempt: Attempt) -> None:
+        """Check and complete the operations that a program has added, before their commit."""
+        if transaction is None or transaction.phase is not Phase.ACTIVE:
+            return  # the commit reports it
+        if attempt.key is None:
+            check_not_repeated(transaction.operations.values())
+        if transaction.reads is not None:
+            transaction.reads.attach_initial_states(transaction.operations)
 
     async def _commit(self, transaction_id: TransactionId, attempt: Attempt) -> OutcomeWaiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
@@ -368,7 +389,11 @@ class CoordinatorEngine(Openable):
         transaction = self._core.transactions[identity]
         opened = OpenTransaction(self, identity, attempt)
         try:
-            yield opened
+            try:
+                yield opened
+            except Exception as error:
+                await self._check_reads_of_failed(transaction, attempt, error)
+                raise
             if attempt.unadded:
                 raise ConfigurationError(
                     "the transaction has aborted, since a call of add_operation() was not awaited before its end"
@@ -376,6 +401,7 @@ class CoordinatorEngine(Openable):
             if attempt.may_be_empty and transaction.phase is Phase.ACTIVE and not transaction.operations:
                 self._abort_if_undecided(identity, "it has no operations")
                 return
+            self._finish_operations(transaction, attempt)
             if attempt.skippable_until is not None:
                 await self._abort_in_outage(transaction, attempt, attempt.skippable_until)
             waiter = await self._commit(identity, attempt)
@@ -383,6 +409,28 @@ class CoordinatorEngine(Openable):
             self._abort_if_undecided(identity, "the transaction block raised an exception")
             raise
         opened.state, opened.states = waiter.result(), waiter.states
+
+    async def _check_reads_of_failed(self, transaction: Transaction, attempt: Attempt, error: Exception) -> None:
+        """Raise a retryable abort in place of a program's ``error``, if that may rest on a state that never existed."""
+        reads = transaction.reads
+        if reads is None or transaction.phase is not Phase.ACTIVE or error in attempt.failed_reads:
+            return
+        if reads.is_one_instant:
+            return
+        self._abort_if_undecided(transaction.id, "the transaction block raised an exception")
+        cause = "an actor has changed between them"
+        if not reads.has_changed:
+            timeout, check = attempt.wait_limit(transaction.timeout), Attempt(deadline=attempt.deadline)
+            try:
+                async with self.transaction(timeout, transaction.id.previous_attempts, check) as validation:
+                    self.add_operations(validation.id, reads.operations)
+            except OrbitError as failure:
+                cause = str(failure)
+            else:
+                return
+        attempt.is_committing = True
+        reason = f"it has raised {type(error).__name__} after reads that may not be of one instant: {cause}"
+        raise TransactionAborted(reason, retryable=True) from error
 
     async def _abort_in_outage(self, transaction: Transaction, attempt: Attempt, until: float) -> None:
         """Raise :class:`TransactionAborted` before any Prepare, if a participant's node or database is still down."""
@@ -411,21 +459,25 @@ class CoordinatorEngine(Openable):
             raise TransactionAborted(transaction.reason or f"the coordinator {self.node_id} has stopped")
 
     @checkpoint_failures
-    async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
+    async def read(self, transaction_id: TransactionId, actor: AddressableReference, attempt: Attempt) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set."""
         self.check_serving()
         instance("actor", actor, AddressableReference, optional=False)
         check_actor("the actor", actor)
-        self._core.check_read(transaction_id, actor)
-        text = await self._read_text(transaction_id, actor)
-        await self.add_operation(transaction_id, reading(random_uuid(), actor, text))
-        return read_json(text)
+        reads = self._core.check_read(transaction_id, actor)
+        text = await self._read_text(transaction_id, actor, reads, attempt.wait_limit(self.config.resend_max))
+        await anyio.lowlevel.checkpoint()
+        self.check_serving()
+        return read_json(self._core.add_read(transaction_id, random_uuid(), actor, text))
 
-    async def _read_text(self, transaction_id: TransactionId, actor: AddressableReference) -> str:
-        answer = await self._sender.send_message(actor, Read(transaction_id), timeout=self.config.resend_max)
+    async def _read_text(
+        self, transaction_id: TransactionId, actor: AddressableReference, reads: ReadSet, timeout: float
+    ) -> str:
+        answer = await self._sender.send_message(actor, Read(transaction_id), timeout=timeout)
         if not isinstance(answer, ActorState):
             raise TransactionRefused(f"transactional read failed: the actor {actor} did not return its state")
-        return answer.state
+        reads.has_hosted = True
+        return InitialText(answer.state) if answer.is_initial else answer.state
 
     def _abort_if_undecided(self, transaction_id: TransactionId, reason: str) -> None:
         try:

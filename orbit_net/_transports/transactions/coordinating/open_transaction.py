@@ -29,7 +29,7 @@ OperationLike: TypeAlias = (
 )
 
 _MIN_WAIT: Final = 1.0
-"""Seconds for which even the last attempt waits for a Raft group: enough for a healthy one."""
+"""Seconds for which even the last attempt waits for a read or a Raft group: enough in a healthy cluster."""
 
 
 def operations_of(given: Iterable[OperationLike], limit: int) -> list[TransactionOperation]:
@@ -89,7 +89,7 @@ class Attempt:
         return self.is_function and self.key is None
 
     def wait_limit(self, timeout: float) -> float:
-        """Return the seconds for which it may wait for a Raft group, before it has sent anything."""
+        """Return the seconds for which it may wait for a read, or for a Raft group before it has sent anything."""
         return min(timeout, max(_MIN_WAIT, self.deadline - anyio.current_time()))
 
 
@@ -144,7 +144,7 @@ class OpenTransaction:
         Read an actor before you change it. Raises like :meth:`TransactionCoordinator.read`.
         """
         try:
-            return await self._engine.read(self.id, actor)
+            return await self._engine.read(self.id, actor, self._attempt)
         except OrbitError as error:
             self._attempt.failed_reads += (error,)
             raise

@@ -6,7 +6,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from orbit_net._transports.transactions.core.operations import initial_text, text_after
-from orbit_net._transports.transactions.core.read import StaleRead, check_unchanged, is_read
+from orbit_net._transports.transactions.core.read import StaleRead, check_unchanged, initial_state_in, is_read
 from orbit_net._transports.transactions.core.refusals import OwnRefusal
 from orbit_net.errors import InvocationFailed, TransactionRefused
 
@@ -56,10 +56,15 @@ class Behaviours:
             raise TransactionRefused(f"the transaction has no operation for {actor}")
         behaviour = self._behaviour(actor)
         try:
-            text = initial_text(behaviour, actor) if stored is None else stored
             changes = [operation for operation in operations if not is_read(operation)]
-            if len(changes) < len(operations):
-                check_unchanged(actor, text, operations)
+            has_reads = len(changes) < len(operations)
+            text = stored
+            if text is None and has_reads:
+                text = initial_state_in(operations)
+            if text is None:
+                text = initial_text(behaviour, actor)
+            if has_reads:
+                check_unchanged(actor, text, operations, is_unwritten=stored is None)
             if not changes:
                 return text, None
             after = text_after(behaviour, actor, text, changes)

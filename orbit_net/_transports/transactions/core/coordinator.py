@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from orbit_net._transports.transactions.core.commits import RETAINED, first_number
 from orbit_net._transports.transactions.core.effects import Effects, Outgoing
 from orbit_net._transports.transactions.core.messages import Abort, StateKind, TransactionState, VoteKind
+from orbit_net._transports.transactions.core.read_set import ReadSet
 from orbit_net._transports.transactions.core.records import (
     Decided,
     DecisionRecord,
@@ -169,13 +170,23 @@ class CoordinatorCore:
         """
         self._with_room(transaction_id).add(operation)
 
-    def check_read(self, transaction_id: TransactionId, actor: AddressableReference) -> None:
-        """Raise :class:`TransactionRefused` unless a transaction may read an actor now."""
-        if self._with_room(transaction_id).changes(actor):
+    def check_read(self, transaction_id: TransactionId, actor: AddressableReference) -> ReadSet:
+        """Return a transaction's reads. Raises :class:`TransactionRefused` unless it may read an actor now."""
+        transaction = self._with_room(transaction_id)
+        if transaction.changes(actor):
             raise TransactionRefused(
                 f"the transaction has an operation on {actor}, which a read would not see. Read each actor before "
                 "you change it, or decide in its apply()"
             )
+        if transaction.reads is None:
+            transaction.reads = ReadSet()
+        return transaction.reads
+
+    def add_read(self, transaction_id: TransactionId, operation_id: str, actor: AddressableReference, text: str) -> str:
+        """Add the read that :meth:`check_read` has allowed, and return the state. Raises like :meth:`add_operation`."""
+        transaction = self._with_room(transaction_id)
+        assert transaction.reads is not None
+        return transaction.reads.add(operation_id, actor, text, transaction.add)
 
     def _with_room(self, transaction_id: TransactionId) -> Transaction:
         transaction = self._known(transaction_id)
@@ -556,6 +567,10 @@ class CoordinatorCore:
         """
         if is_decided_by_group(transaction_id):
             return self.get(transaction_id) is None
+        return self.lacks_run(transaction_id)
+
+    def lacks_run(self, transaction_id: TransactionId) -> bool:
+        """Return whether the transaction has started under another log, or in a run that this copy of the log lacks."""
         if transaction_id.log_id != self.log_id:
             return transaction_id.log_id != 0
         return self.get(transaction_id) is None and is_of_lost_run(transaction_id, self.runs)

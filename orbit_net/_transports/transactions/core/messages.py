@@ -320,10 +320,14 @@ class Read:
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True)
 class ActorState:
-    """The response to a transaction's :class:`Read`: the actor's committed state as JSON."""
+    """The response to a transaction's :class:`Read`: the actor's committed state as JSON.
+
+    ``is_initial`` is whether the actor has no stored state yet.
+    """
 
     transaction_id: TransactionId
     state: str
+    is_initial: bool = False
 
 
 TransactionMessage: TypeAlias = (

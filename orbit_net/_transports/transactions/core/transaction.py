@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net._transports.transactions.core.read_set import ReadSet
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
 
@@ -104,6 +105,7 @@ class Transaction:
         "own_reason",
         "participants",
         "phase",
+        "reads",
         "reason",
         "refusals",
         "replicated",
@@ -126,6 +128,7 @@ class Transaction:
         self.delay = 0.0
         self.changed = now
         self.operations: dict[str, TransactionOperation] = {}
+        self.reads: ReadSet | None = None
         self.participants: dict[AddressableReference, AddressableReference] = {}
         self.replicated: Mapping[AddressableReference, AddressableReference] = {}
         self.waiting: dict[AddressableReference, AddressableReference] = {}

@@ -33,7 +33,7 @@ from orbit_net._transports.transactions.core.messages import (
     Vote,
 )
 from orbit_net._transports.transactions.core.participant import ParticipantCore
-from orbit_net._transports.transactions.core.read import is_read
+from orbit_net._transports.transactions.core.read import InitialText, is_read
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
 from orbit_net._transports.transactions.sending.grpc_transport import ask_for_outcome, messenger_of
@@ -324,6 +324,8 @@ class ParticipantHost(Openable):
             self.admission.check_read(as_text(actor))
         self._check()
         text = self.core.text(actor)
+        if as_text(actor) not in self.core.states:
+            text = InitialText(text)
         await self.driver.sync()
         return text
 

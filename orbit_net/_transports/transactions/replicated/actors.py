@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._transports.transactions.core.read import check_unchanged, reading
+from orbit_net._transports.transactions.coordinating.snapshots import for_each
+from orbit_net._transports.transactions.core.read import InitialText, check_unchanged, reading
 from orbit_net._transports.transactions.replicated.rows import state_row
 from orbit_net._transports.transactions.transaction_id import as_text, name_of
 from orbit_net.errors import NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, TransactionAborted
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.behaviours import Behaviours
     from orbit_net._transports.transactions.core.messages import TransactionOperation
     from orbit_net.model import AddressableReference
+
+_MIN_READ: Final = 0.5
+"""Seconds for a read index, however long the wait for a leader has taken."""
 
 
 def unavailable(error: OrbitError) -> TransactionAborted:
@@ -69,21 +73,47 @@ class ReplicatedActors:
     async def catch_up(self, actors: Iterable[AddressableReference], timeout: float) -> None:
         """Wait until this member has applied everything that was committed before the call."""
         if not self.is_usable:
+            deadline = anyio.current_time() + timeout
             await self.wait_usable(actors, timeout)
+            timeout = max(deadline - anyio.current_time(), min(timeout, _MIN_READ))
         try:
             await self.group.read_index(timeout)
         except OrbitError as error:
             raise unavailable(error) from error
 
+    async def snapshot(
+        self, actors: Collection[AddressableReference], timeout: float
+    ) -> dict[AddressableReference, str]:
+        """Return the states of any number of actors at one instant. Raises like :meth:`text`, too."""
+        rows: list[str] = []
+        await for_each(actors, lambda actor: rows.append(row_of(actor)))
+        await self.catch_up(actors, timeout)
+        found = zip(actors, list(map(self.group.table.get, rows)), strict=True)  # in one step
+        texts = {}
+
+        def add(pair: tuple[AddressableReference, str | None]) -> None:
+            actor, stored = pair
+            texts[actor] = self._initial(actor) if stored is None else stored
+
+        await for_each(found, add)
+        return texts
+
     def text(self, actor: AddressableReference) -> str:
         """Return an actor's state in this member's replica. Raises :class:`TransactionRefused` if ``initial`` fails."""
-        stored = self.group.table.get(state_row(*name_of(actor)))
-        if stored is not None:
-            return stored
+        stored = self.group.table.get(row_of(actor))
+        return InitialText(self._initial(actor)) if stored is None else stored
+
+    def _initial(self, actor: AddressableReference) -> str:
         actor = as_text(actor)
         return self._behaviours.attempt(actor, None, [reading("read", actor)])[0]
 
     def check_unchanged(self, reads: Iterable[TransactionOperation]) -> None:
         """Raise :class:`StaleRead` if this member's replica differs from what was read."""
         for read in reads:
-            check_unchanged(read.target_actor, self.text(read.target_actor), [read])
+            text = self.text(read.target_actor)
+            check_unchanged(read.target_actor, text, [read], is_unwritten=isinstance(text, InitialText))
+
+
+def row_of(actor: AddressableReference) -> str:
+    """Return the row of an actor's state."""
+    return state_row(*name_of(actor))

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
+
+import anyio
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_own_json, write_exact_keys
-from orbit_net._transports.common.idempotency import key_for
+from orbit_net._transports.common.idempotency import NOT_RESENT, SORTED_JSON, digest, key_for
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator
@@ -20,21 +23,23 @@ from orbit_net._transports.transactions.replicated.requests import (
     Repeated,
     commit_request,
     error_of,
+    function_value,
+    repeated_value,
     states_in,
-    value_in,
 )
 from orbit_net._transports.transactions.transaction_id import name_of
 from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
     OutcomeUnknown,
+    ProposalDropped,
     TransactionAborted,
     TransactionInDoubt,
     TransactionRefused,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.idempotency import IdempotencyKey
@@ -69,6 +74,8 @@ class GroupAttempts(Attempts):
         self._name, self._ttl = name, ttl
         self._doubt: TransactionInDoubt | None = None
         """Set while an attempt may yet commit."""
+        self._request = ""
+        """The digest of a function's request."""
 
     async def commit(self, operations: Sequence[TransactionOperation]) -> Mapping[AddressableReference, str]:
         """Commit operations, and return what the actors have sent with their votes."""
@@ -78,7 +85,8 @@ class GroupAttempts(Attempts):
         if self._name is not None:
             self._key = key_for("transact", self._name, _described(operations), self._ttl)
         elif is_one_entry and is_snapshot(operations):
-            return await self._repeat(partial(self._read, operations))
+            check_operations(operations)
+            return await self.snapshot([each.target_actor for each in operations], is_replicated=True)
         self._is_for_group = replicated > 0 or self._key is not None
         try:
             if is_one_entry and observed.transactions is None:  # only an observer needs an ID and phases
@@ -87,32 +95,38 @@ class GroupAttempts(Attempts):
         except Repeated as repeated:
             return states_in(repeated.result, [each.target_actor for each in operations])
 
-    async def run(self, function: Callable[[OpenTransaction], Awaitable[T]]) -> T:
+    async def snapshot(
+        self, actors: Collection[AddressableReference], *, is_replicated: bool
+    ) -> Mapping[AddressableReference, str]:
+        """Return the states of at least one actor. Replicated ones alone need no transaction."""
+        if is_replicated:
+            return await self._repeat(partial(self._read, actors))
+        return await super().snapshot(actors, is_replicated=False)
+
+    async def run(self, function: Callable[[OpenTransaction], Awaitable[T]], request: object) -> T:
         """Run a program's function in a transaction until that commits, and return its last result."""
         if self._name is not None:
             self._key, self._is_for_group = key_for("transact", self._name, None, self._ttl), True
+            self._request = _digest_of(request)
         try:
-            return await super().run(function)
+            return await super().run(function, request)
         except Repeated as repeated:
-            result: T = read_own_json(value_in(repeated.result))
+            result: T = repeated_value(repeated.result, self._request)
             return result
 
     def _before_commit(self, attempt: Attempt, result: Any) -> None:
         if self._key is not None:
-            attempt.result = _storable(result)
+            attempt.result = function_value(_storable(result), self._request)
 
     # --- without the core ------------------------------------------------------------------------
 
-    async def _read(self, reads: Sequence[TransactionOperation], attempt: Attempt) -> dict[AddressableReference, str]:
+    async def _read(
+        self, actors: Collection[AddressableReference], attempt: Attempt
+    ) -> dict[AddressableReference, str]:
         self._engine.check_serving()
-        check_operations(reads)
         attempt.is_committing = True
-        actors = [read.target_actor for read in reads]
-        if not self._actors.is_usable:
-            await self._actors.wait_usable(actors, attempt.wait_limit(self._timeout))
-        await self._actors.catch_up(actors, self._timeout)
         try:
-            return {actor: self._actors.text(actor) for actor in actors}
+            return await self._actors.snapshot(actors, attempt.wait_limit(self._timeout))
         except TransactionRefused as error:
             raise TransactionAborted(str(error), retryable=error.retryable) from error
 
@@ -136,7 +150,7 @@ class GroupAttempts(Attempts):
             raise (in_doubt(error) if isinstance(error, OutcomeUnknown) else unavailable(error)) from error
         finally:
             engine.submitted -= 1
-        self._doubt = None  # this entry follows those of earlier attempts
+        self._end_doubt()  # this entry follows those of earlier attempts
         _raise_unless_committed(outcome)
         return states_in(outcome.result, actors)
 
@@ -155,14 +169,22 @@ class GroupAttempts(Attempts):
             raise self._doubt from error
 
     async def _resending(self, once: Callable[[Attempt], Awaitable[T]], attempt: Attempt) -> T:
-        """Run an attempt. The key makes it safe to repeat one whose outcome is unknown."""
+        """Run an attempt. The key makes it safe to repeat one whose outcome is unknown, for as long as it holds."""
+        assert self._key is not None
+        started = anyio.current_time()
+        if started >= self._key.resend_until:
+            raise ProposalDropped(NOT_RESENT)
         try:
             return await once(attempt)
         except TransactionInDoubt as error:
             if not attempt.is_committing:
                 raise
-            self._doubt = error
+            self._doubt, self._key = error, self._key.in_doubt(started)
             raise TransactionAborted(str(error), retryable=True) from error
+
+    def _end_doubt(self) -> None:
+        if self._doubt is not None and self._key is not None:
+            self._doubt, self._key = None, self._key._replace(resend_until=inf)
 
     async def _in_transaction(self, work: Callable[[OpenTransaction], Awaitable[T]], attempt: Attempt) -> T:
         key = self._key
@@ -172,7 +194,7 @@ class GroupAttempts(Attempts):
         attempt.is_committing = True
         await self._actors.catch_up((), attempt.wait_limit(self._timeout))
         if (receipt := self._actors.group.receipt(key)) is not None:
-            self._doubt = None
+            self._end_doubt()
             _raise_unless_committed(receipt)
         attempt.is_committing = False
         try:
@@ -191,7 +213,7 @@ class GroupAttempts(Attempts):
         except OrbitError as error:
             attempt.is_committing = True  # so it is repeated, like a commit whose outcome is unknown
             raise in_doubt(error) from error
-        self._doubt = None
+        self._end_doubt()
         if outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED):
             _raise_unless_committed(outcome)
 
@@ -207,6 +229,19 @@ def _described(operations: Sequence[TransactionOperation]) -> list[Any]:
         (name_of(each.target_actor), each.operation_type, each.operation_data, each.compensation_data)
         for each in operations
     ]
+
+
+def _digest_of(request: object) -> str:
+    """Return the digest of a keyed function's ``request``. Raises :class:`ConfigurationError`."""
+    if request is None:
+        raise ConfigurationError(
+            "a function with an idempotency_key needs request=: a JSON value that specifies what is asked, and for "
+            'whom, such as request=["refund", user_id, order_id]. The key then answers only a call with that value'
+        )
+    try:
+        return digest(SORTED_JSON.encode(request))
+    except (TypeError, ValueError, RecursionError) as error:  # it names a type, and has no data
+        raise ConfigurationError(f"request= must be a JSON value: {error}") from None
 
 
 def _storable(result: Any) -> str:

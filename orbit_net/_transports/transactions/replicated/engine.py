@@ -18,7 +18,7 @@ from orbit_net._transports.transactions.core.messages import StateKind, Transact
 from orbit_net._transports.transactions.core.read import is_read
 from orbit_net._transports.transactions.core.records import Decided
 from orbit_net._transports.transactions.core.transaction import Phase
-from orbit_net._transports.transactions.replicated.actors import unavailable
+from orbit_net._transports.transactions.replicated.actors import row_of, unavailable
 from orbit_net._transports.transactions.replicated.core import GroupCore, Proposal
 from orbit_net._transports.transactions.replicated.requests import (
     Decision,
@@ -30,7 +30,7 @@ from orbit_net._transports.transactions.replicated.requests import (
 )
 from orbit_net._transports.transactions.replicated.rows import COMMIT, epoch_row
 from orbit_net._transports.transactions.storage.encoding import decode_record, encode_record
-from orbit_net._transports.transactions.transaction_id import is_decided_by_group, reference_of
+from orbit_net._transports.transactions.transaction_id import is_decided_by_group, is_of_other_group, reference_of
 from orbit_net.errors import (
     OrbitError,
     OutcomeUnknown,
@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.coordinating.open_transaction import Attempt
     from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
     from orbit_net._transports.transactions.core.effects import News
+    from orbit_net._transports.transactions.core.read_set import ReadSet
     from orbit_net._transports.transactions.core.transaction import Transaction
     from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -59,6 +60,7 @@ _MAX_FINISHED: Final = 10_000
 
 _COMMITTED: Final = TransactionState(StateKind.COMMITTING)
 _ABORTED: Final = TransactionState(StateKind.ABORTED, "the Raft group has aborted it without its coordinator")
+_LOST: Final = TransactionState(StateKind.UNKNOWN, "the Raft group has been replaced, and may have lost the outcome")
 
 
 class GroupEngine(CoordinatorEngine):
@@ -71,26 +73,39 @@ class GroupEngine(CoordinatorEngine):
         """Use a group. Call this before the start."""
         self.actors = actors
         self._group = actors.group
+        self.replicated_types = actors.types
         self._core.replicated_types = actors.types
         self._core.submit = self._start_recording
         self._has_finished = LoneSignal()
 
     # --- application interface -------------------------------------------------------------------
 
-    def _is_for_group(self, attempt: Attempt) -> bool:
+    async def _deciding_group(self, attempt: Attempt) -> int | None:
         # The ID has to show it, and so a transaction whose operations are not known yet must assume it.
-        return bool(self.actors.types) if attempt.is_for_group is None else attempt.is_for_group
+        if not (self.actors.types if attempt.is_for_group is None else attempt.is_for_group):
+            return None
+        if self._group.cluster_id is None:
+            self.check_serving()
+            try:
+                await self.actors.wait_usable((), attempt.wait_limit(self.config.timeout))
+            except TransactionAborted:
+                attempt.is_committing = True
+                raise
+        return self._group.cluster_id
 
     def _hosted_actors(self, transaction: Transaction) -> list[AddressableReference]:
         return [actor for actor in transaction.participants.values() if actor.addressable_type not in self.actors.types]
 
-    async def _read_text(self, transaction_id: TransactionId, actor: AddressableReference) -> str:
+    async def _read_text(
+        self, transaction_id: TransactionId, actor: AddressableReference, reads: ReadSet, timeout: float
+    ) -> str:
         if actor.addressable_type not in self.actors.types:
-            return await super()._read_text(transaction_id, actor)
+            return await super()._read_text(transaction_id, actor, reads, timeout)
         try:
-            await self.actors.catch_up([actor], self.config.resend_max)
+            await self.actors.catch_up([actor], timeout)
         except TransactionAborted as error:  # the transaction is still open
             raise TransactionRefused(f"cannot read {actor}: {error}", retryable=error.retryable) from error
+        reads.note_row(row_of(actor), self._group.table)
         return self.actors.text(actor)
 
     async def _commit(self, transaction_id: TransactionId, attempt: Attempt) -> OutcomeWaiter:
@@ -107,7 +122,7 @@ class GroupEngine(CoordinatorEngine):
         if proposal.error is not None:
             raise proposal.error
         if not (proposal.is_submitted or waiter.retryable or waiter.error):
-            await self._check_reads(proposal, transaction.timeout)
+            await self._check_reads(proposal, attempt.wait_limit(transaction.timeout))
         return waiter
 
     async def _wait_for_group(self, transaction: Transaction, attempt: Attempt) -> None:
@@ -210,9 +225,24 @@ class GroupEngine(CoordinatorEngine):
         if known is not None and known.phase is not Phase.RECORDING:
             return None
         try:
+            await self._group.wait_usable(_QUERY_TIMEOUT)
+            if self._may_have_lost(identity):
+                await self._group.read_index(_QUERY_TIMEOUT)
+                return _COMMITTED if COMMIT + identity.id in self._group.table else _LOST
             return _COMMITTED if await self._resolve(identity) else _ABORTED
         except OrbitError as error:
             raise TransactionRefused(str(unavailable(error)), retryable=True) from error
+
+    def _may_have_lost(self, identity: TransactionId) -> bool:
+        """Return whether the group may lack the entry of a commit, so that a missing row does not show an abort.
+
+        A group gets a new cluster ID when it is founded again, forced or restored. The log of a sole voter can also go
+        back with its folder, which the coordinator's log in that folder then shows.
+        """
+        assert self._group.cluster_id is not None
+        if is_of_other_group(identity, self._group.cluster_id):
+            return True
+        return identity.coordinator == self.node_id and self._group.is_sole_voter and self._core.lacks_run(identity)
 
     @checkpoint_failures
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:

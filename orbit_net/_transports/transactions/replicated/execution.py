@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._transports.common.replication import Evaluation
 from orbit_net._transports.transactions.core.messages import new_operation
-from orbit_net._transports.transactions.core.read import READ, asks_for_state
+from orbit_net._transports.transactions.core.read import READ, asks_for_state, initial_state_in
 from orbit_net._transports.transactions.core.records import REMOVED
 from orbit_net._transports.transactions.core.refusals import OwnRefusal
 from orbit_net._transports.transactions.core.texts import sendable
@@ -104,6 +104,8 @@ class Executor:
         changes = [operation for operation in operations if operation.operation_type != READ]
         if changes:
             row, stored = self._stored(read, name)
+            if stored is None and len(changes) < len(operations):
+                stored = initial_state_in(operations)
             _, after = self._behaviours.attempt(changes[0].target_actor, stored, changes)
             writes[row] = None if after == REMOVED else after
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json
+from orbit_net._transports.common.idempotency import REUSED
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.transaction_id import name_of
 from orbit_net.errors import OrbitError, TransactionAborted, TransactionRefused
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 LOOK_UP: Final = ("look up",)
 """Changes nothing. With a key, it returns the receipt, if the member's earlier requests or any other have left one."""
+_REQUEST: Final = "\nrequest 1 "
+"""Precedes a request's digest, and has its format."""
 
 
 class Decision(NamedTuple):
@@ -60,9 +63,21 @@ def commit_request(
     return "commit", fields, decision, value, [(*name_of(actor), text) for actor, text in states.items()]
 
 
-def value_in(result: Any) -> str:
-    """Return the ``value`` of a commit's request, which has had one."""
-    return str(result[0])
+def function_value(result: str, request: str) -> str:
+    """Return a commit's ``value``: the JSON of a function's result, and on a second line the digest of its request.
+
+    The digest is not the key's fingerprint, which is one value for all functions in stored receipts. Nodes of 0.13.0
+    ignore the second line, so both releases recognise each other's calls, under either leader.
+    """
+    return f"{result}{_REQUEST}{request}"
+
+
+def repeated_value(result: Any, request: str) -> Any:
+    """Return the function's result in a receipt. Raises :class:`TransactionRefused` if that is of another request."""
+    text, is_known, first = result[0].partition(_REQUEST)
+    if is_known and first != request:
+        raise TransactionRefused(REUSED) from None
+    return read_own_json(text)
 
 
 def states_in(result: Any, actors: Iterable[AddressableReference]) -> dict[AddressableReference, str]:

@@ -220,9 +220,17 @@ async def ask_for_outcome(
     if messenger is None or not isinstance(message, QueryStatus) or not is_decided_by_group(message.transaction_id):
         return await ask_coordinator(sender, node, message)
     *first, last = dict.fromkeys((node, *messenger.voters))
+    unknown = None
     for member in first:
         with suppress(OrbitError):
             reply = await messenger.ask_coordinator(member, message)
             if isinstance(reply, StatusResponse) and reply.state.kind is not StateKind.UNKNOWN:
                 return reply
-    return await messenger.ask_coordinator(last, message)
+            if member in messenger.voters:
+                unknown = reply
+    try:
+        return await messenger.ask_coordinator(last, message)
+    except OrbitError:
+        if unknown is None:
+            raise
+        return unknown  # the other voters of a forced group may be gone for good

@@ -47,6 +47,7 @@ from orbit_net._transports.transactions.core.messages import (
     TransactionVote,
     Vote,
 )
+from orbit_net._transports.transactions.core.read import InitialText
 from orbit_net._transports.transactions.core.refusals import DatabaseDown, OwnRefusal
 from orbit_net._transports.transactions.participating.participants import DurableParticipants
 from orbit_net._transports.transactions.sending.causes import NoParticipant
@@ -478,7 +479,8 @@ class TransactionService(TransactionServiceBase):
                     raise TransactionRefused(
                         f"{target} cannot be read in a transaction: it is not a ReadableParticipant"
                     )
-                return ActorState(identity, _checked_type(await participant.read(), str))
+                text = _checked_type(await participant.read(), str)
+                return ActorState(identity, str(text), isinstance(text, InitialText))
             case ActorState():
                 raise TransactionRefused(
                     f"{target} rejected a transaction message: it is the response to a transactional read, not a "
