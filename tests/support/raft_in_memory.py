@@ -125,6 +125,17 @@ class ForwardingTransport(MessageTransport):
             node_of(self.cluster.nodes[target]).receive_forwarded(request, reply)
 
 
+class QueryingTransport(MessageTransport):
+    """Also carries the queries about exceptions of ``apply``, for which there is no public interface."""
+
+    def _query_outcome(self, query, exchange):
+        target = NodeId.parse(query.target)
+        if self.cluster.connects(self.node, target):
+            node_of(self.cluster.nodes[target]).receive_query(query, exchange.receive)
+        else:
+            exchange.link_failed(query, is_refusal=False)
+
+
 class CallTransport:
     """A transport with the three methods of Orbit-RS's trait, which carries the messages whole.
 

@@ -48,7 +48,7 @@ from orbit_net._transports.raft.sending.basic_messages import completed_request
 from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_calls
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
 from orbit_net._transports.raft.sending.routing import ADDRESS_REMEDY, MessageRouter, ReplyRouter
-from orbit_net._transports.raft.snapshots.initial_state import read_initial_state, take_initial_state
+from orbit_net._transports.raft.snapshots.initial_state import Unmarked, read_initial_state, take_initial_state
 from orbit_net._transports.raft.snapshots.intake import SnapshotIntake
 from orbit_net._transports.raft.state_machine import (
     NO_STATE_MACHINE,
@@ -57,7 +57,7 @@ from orbit_net._transports.raft.state_machine import (
     companion_of_apply,
     is_incremental,
 )
-from orbit_net._transports.raft.storage.contract import conflict_of, directory_of, persist
+from orbit_net._transports.raft.storage.contract import conflict_of, directory_of, outcomes_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
@@ -78,6 +78,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
+    from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeQuery, OutcomeReport
     from orbit_net._transports.raft.forwarding.intake import Reply
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
@@ -127,14 +128,15 @@ def recover(
         # An empty snapshot stores the initial membership. A wrong list, which has founded nothing, is replaced.
         snapshot = Snapshot(membership=first)
         persist(storage, hard_state if stored.empty else None, snapshot, ())
+    log = RaftLog(*with_latest_id(snapshot, stored.entries), log_id=stored.log_id)
     data = None
     if snapshot.index:
         data = snapshot.data
     elif has_entries and not isinstance(machine, NoStateMachine):
-        data = read_initial_state(snapshot.data, where=storage)
+        log.initial_state = read_initial_state(snapshot.data, where=storage)
+        data = log.initial_state
     if data is not None and not is_incremental(machine):
         data = [b"".join(data)]  # what is needed in one piece is read here, off the event loop
-    log = RaftLog(*with_latest_id(snapshot, stored.entries), log_id=stored.log_id)
     return RaftCore(node, log, hard_state, config=config, random=random), data
 
 
@@ -302,7 +304,8 @@ class RaftNode:
         config = self.config.in_ticks()
         if self._has_only_calls:
             config = replace(config, max_inflight=1)  # concurrent calls would overtake each other
-        core, conflict = await self._recover(config, _plain_names(self._first.voters, transport))
+        core, conflict, record = await self._recover(config, _plain_names(self._first.voters, transport))
+        initial_state = await self._state_before(core.log)
         self.key_clock.report(str(self.node_id), wall_time())
         core.bootstrap.is_held = self.witnesses is not None
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
@@ -312,6 +315,8 @@ class RaftNode:
             self.state_machine,
             self.config,
             evaluator=self.evaluator,
+            record=record,
+            initial_state=initial_state,
             send=router.send,
             changed=self._on_turn,
         )
@@ -325,6 +330,7 @@ class RaftNode:
         self.recognition.begin(self.driver, router.reaches)
         if self._has_only_calls:
             core.cluster_id.may_generate = False
+            core.log.initial_state = None
             self.driver.keep_whole_log()
         listed = self._first.voters
         if self.checks_members and listed and listed != core.log.membership.voters:
@@ -337,7 +343,9 @@ class RaftNode:
             self._tasks.start_soon(self.events.watch)
         self._on_turn()
 
-    async def _recover(self, config: CoreConfig, objection: str | None) -> tuple[RaftCore, Conflict | None]:
+    async def _recover(
+        self, config: CoreConfig, objection: str | None
+    ) -> tuple[RaftCore, Conflict | None, OutcomeRecord | None]:
         storage, machine = self.storage, self.state_machine
         load = partial(
             recover,
@@ -349,7 +357,9 @@ class RaftNode:
             random=self._random,
             objection=objection,
         )
-        (core, data), conflict = await self._in_storage(lambda: (load(), conflict_of(storage)))
+        (core, data), conflict, record = await self._in_storage(
+            lambda: (load(), conflict_of(storage), outcomes_of(storage))
+        )
         if conflict is not None:
             check_not_skipped(conflict)
         if data is not None:
@@ -358,7 +368,20 @@ class RaftNode:
             initial = replace(core.log.snapshot, data=await take_initial_state(machine, directory_of(storage)))
             # With the hard state: this write may be the first, and the log must still be known as new afterwards.
             await self._in_storage(partial(persist, storage, core.hard_state, initial, ()))
-        return core, conflict
+            read = partial(read_initial_state, storage.snapshot.data, where=storage)
+            core.log.initial_state = await self._in_storage(read)
+        # A leader may need an empty node for its first commit, and must send it the initial state before that.
+        if record is not None and not record.after and core.log.last_index:
+            core.log.commit_to(1)
+        return core, conflict, record
+
+    async def _state_before(self, log: RaftLog) -> Iterable[bytes]:
+        """Return the state before the first entry, if a replay begins there. A log of 0.12.0 has stored none."""
+        if log.snapshot.index or self._lacks_machine:
+            return ()
+        if log.initial_state is not None:
+            return log.initial_state
+        return Unmarked(await take_initial_state(self.state_machine, directory_of(self.storage)))
 
     async def _in_storage(self, work: Callable[[], T]) -> T:
         if type(self.storage) is not MemoryStorage:  # a subclass may block
@@ -380,17 +403,19 @@ class RaftNode:
         finally:
             stall_limits.remove(max_stall)
             try:
-                if (conflict := driver.outcomes.conflict) is not None:
-                    await self._store_conflict(conflict)
+                await self._store_outcomes(driver)
             finally:
                 self._stop()
 
-    async def _store_conflict(self, conflict: Conflict) -> None:
-        if (write := getattr(self.storage, "_write_conflict", None)) is None:
-            return
+    async def _store_outcomes(self, driver: Driver) -> None:
+        """Store the conflict that has stopped the node, and the outcomes since the last record."""
+        conflict, write_conflict = driver.outcomes.conflict, getattr(self.storage, "_write_conflict", None)
         try:
             with anyio.CancelScope(shield=True):
-                await self._in_storage(partial(write, conflict))
+                if conflict is not None and write_conflict is not None:
+                    await self._in_storage(partial(write_conflict, conflict))
+                if not isinstance(driver.failure, StorageError):
+                    await driver.recorder.store_last(driver.applied)
         except StorageError as error:
             _log.error("%s cannot record the entry at which it has stopped: %s", self.node_id, error)
 

@@ -32,6 +32,9 @@ class StateMachine(Protocol):
         After an exception other than a ``GRPCError``, the node queries the voters, and stops if one of them has applied
         the command without an exception. :class:`~orbit_net.errors.StateMachineFailed` always stops this node.
 
+        A replay keeps each command's outcome. If one that has succeeded raises, the node stops. If one that has raised
+        succeeds, the node restores its snapshot, and applies the log without that command.
+
         A :class:`BaseException` outside the :class:`Exception` hierarchy is logged, and the proposer gets a
         :class:`RaftError`.
         """

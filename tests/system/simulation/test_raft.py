@@ -12,7 +12,16 @@ from support.simulation.network import Conditions
 from support.simulation.raft.bugs import BUGS
 from support.simulation.raft.cluster import Cluster
 from support.simulation.raft.run import run, simulate
-from support.simulation.raft.variant import KEPT_STATE, LOCAL_FAULTS, LOSSES, NOTICES, REPLAYS, SNAPSHOTS, Variant
+from support.simulation.raft.variant import (
+    KEPT_STATE,
+    LOCAL_FAULTS,
+    LOSSES,
+    NOTICES,
+    REPLAYS,
+    SNAPSHOTS,
+    UPGRADES,
+    Variant,
+)
 from support.simulation.runs import assert_deterministic
 from support.simulation.violation import InvariantViolation
 
@@ -73,6 +82,12 @@ def test_replica_that_fails_alone_stops_before_it_serves(seed, variant):
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
 def test_state_machines_that_skip_replayed_commands_stop_no_replica(seed):
     assert simulate(seed, variant=REPLAYS).ledger.highest > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
+def test_restarts_with_other_code_change_no_outcome_and_no_replica(seed):
+    assert simulate(seed, variant=UPGRADES).ledger.highest > 20
 
 
 @pytest.mark.slow

@@ -4,11 +4,13 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import anyio
 import pytest
+from grpclib.exceptions import GRPCError
 
 from orbit_net._transports.raft.core.outcomes import Conflict
-from orbit_net.errors import DecodeError, OutcomeUnknown, StateMachineFailed
+from orbit_net.errors import OutcomeUnknown, StateMachineFailed
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, MemoryStorage, RaftConfig, RaftMember, UserCommand
+from orbit_net.status import Status
 from support.embedded_nodes import peers_named, secret
 from support.raft_in_memory import Ledger, warnings_of
 from support.settle import until
@@ -149,10 +151,10 @@ async def test_commands_that_raise_everywhere_are_results_and_are_compacted(capl
 
 
 async def test_voters_that_refuse_the_query_leave_the_exception_a_result(monkeypatch, caplog):
-    def as_in_0_12_0(message, target):
-        raise DecodeError("unknown Raft message type")
+    def as_in_orbit_rs(message, target):
+        raise GRPCError(Status.UNIMPLEMENTED)
 
-    monkeypatch.setattr("orbit_net._transports.raft.service.outcome_query_from_proto", as_in_0_12_0)
+    monkeypatch.setattr("orbit_net._transports.raft.service.outcome_query_from_proto", as_in_orbit_rs)
     async with group() as (members, machines):
         term = members[0].raft.get_current_term()
         with pytest.raises(KeyError):

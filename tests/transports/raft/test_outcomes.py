@@ -1,6 +1,7 @@
 """The sans-IO check of whether an exception of ``apply`` is a command's result."""
 
-from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeCheck, OutcomeHistory, Verdict
+from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
+from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeCheck, Verdict
 
 VOTERS = frozenset("abc")
 TIMEOUT = 2.0

@@ -71,6 +71,11 @@ async def node(directory, **settings):
         assert member.consensus._node.snapshots.__repr__() == "<SnapshotIntake idle>"
 
 
+def listed(folder):
+    """Return the names in a log's folder, without the record of outcomes, which is replaced at any time."""
+    return sorted(name for name in os.listdir(folder) if not name.startswith(".outcomes.json"))
+
+
 async def refusal(call):
     """Return the status of a call that has to fail."""
     with pytest.raises(RpcError) as caught:
@@ -82,7 +87,7 @@ async def refusal(call):
 @needs_proc
 async def test_incoming_snapshot_is_spooled_to_disk_and_a_second_one_is_rejected(tmp_path):
     async with node(tmp_path) as (member, stub, options):
-        names, more = sorted(os.listdir(tmp_path)), anyio.Event()
+        names, more = listed(tmp_path), anyio.Event()
 
         async def pieces():
             yield head(9)
@@ -98,7 +103,7 @@ async def test_incoming_snapshot_is_spooled_to_disk_and_a_second_one_is_rejected
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(install)
             await until(lambda: files(tmp_path))
-            assert sorted(os.listdir(tmp_path)) == names
+            assert listed(tmp_path) == names
             assert await refusal(stub.install_snapshot([head(9)], **options)) is Status.RESOURCE_EXHAUSTED
             assert member.store.values == {"x": 1}
             more.set()

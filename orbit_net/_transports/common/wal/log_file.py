@@ -66,6 +66,15 @@ class LogFile:
             path = directory.path / self.name
             raise StorageError(f"failed to write {path}: {with_remedy(error, 'try again')}") from error
 
+    def remove(self, directory: LogDirectory) -> None:
+        """Remove the file if it exists, without a sync."""
+        try:
+            if directory.has(self.name):
+                directory.remove([self.name])
+        except OSError as error:
+            path = directory.path / self.name
+            raise StorageError(f"failed to remove {path}: {with_remedy(error, 'try again')}") from error
+
 
 def _checksum(stored: dict[str, Any]) -> int:
     return crc32(json.dumps(stored, sort_keys=True).encode())

@@ -8,6 +8,7 @@ Unusual state machines are treated as follows:
 
 After an exception other than a ``GRPCError``, nothing is applied until the check in ``core/outcomes.py`` has a verdict.
 If no voter confirms the exception, the nodes without the proposer log it as a warning, at most once an hour.
+The exception is then stored, before it counts as the command's result. ``replay.py`` holds later runs to it.
 
 A plain ``apply`` may return the coroutine of a function with another name, as in ``return self.notify()``. The proposer
 gets that coroutine as ``applied.result``, and can await it.
@@ -19,6 +20,8 @@ import logging
 import time
 from collections import deque
 from contextlib import closing
+from functools import partial
+from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -31,6 +34,7 @@ from orbit_net._base.contracts import completed, not_run
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.validation import shown
 from orbit_net._transports.raft.applying.carried_log import CarriedLog, replaying
+from orbit_net._transports.raft.applying.replay import Replay, changed_outcome
 from orbit_net._transports.raft.commands import decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
 from orbit_net._transports.raft.core.outcomes import Verdict
@@ -45,6 +49,7 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
     from orbit_net._transports.raft.applying.waiters import Waiters
+    from orbit_net._transports.raft.core.log import RaftLog
     from orbit_net._transports.raft.core.messages import Ready
     from orbit_net._transports.raft.state_machine import AnyStateMachine, StateMachine
     from orbit_net._transports.raft.system.state import SystemState
@@ -72,7 +77,9 @@ class Applier:
     """Applies entries and restores snapshots in log order, one batch per :meth:`work`, and resolves ``waiters``.
 
     System entries go to ``system``, and all others to ``machine``. ``index`` is the last applied index. ``wake`` is
-    called when :meth:`work` can continue after a pause.
+    called when :meth:`work` can continue after a pause. ``initial_state`` is the state before the first entry, if the
+    snapshot of ``log`` is at index 0. ``store`` returns whether the outcomes up to an index are durable, and otherwise
+    starts to write them.
     """
 
     def __init__(
@@ -81,11 +88,13 @@ class Applier:
         system: SystemState,
         waiters: Waiters,
         outcomes: OutcomeExchange,
-        index: int,
+        log: RaftLog,
         *,
+        store: Callable[[int], bool],
+        initial_state: Iterable[bytes],
         wake: Callable[[], None],
     ) -> None:
-        self.index = index
+        self.index = log.applied
         self.system = system
         self.stopped = False
         """Set when the node starts to close. No further entry is applied."""
@@ -94,7 +103,17 @@ class Applier:
         self.grown = 0
         """Total bytes of applied commands."""
         self.failure: Exception | None = None
-        """The exception of the entry after ``index``, until its check has a verdict. Call :meth:`work` in each turn."""
+        """The exception of the entry after ``index``, until it is checked and stored."""
+        self.is_waiting = False
+        """Whether the next entry waits for the voters or the storage. Call :meth:`work` in each turn meanwhile."""
+        self._raft_log = log
+        self._initial_state = initial_state
+        self._store = store
+        self._history = outcomes.history
+        self._replay = Replay(machine, system, outcomes.history)
+        self._replay_end: float = inf
+        """The last entry that may have had an outcome before this run. The survey determines it."""
+        self._verdict = Verdict.PENDING
         self._outcomes = outcomes
         self._machine = machine
         self._waiters = waiters
@@ -109,6 +128,9 @@ class Applier:
         """The command that is being applied, if its result needs a receipt."""
         self._budget = 0
         self._is_failure_logged = False
+        self._was_binding = False
+        """Whether the latest exception repeats one that this node or a voter has already stored."""
+        self._rewind_log = LogRateLimiter(OUTAGE)
         self._not_applied_log = LogRateLimiter(OUTAGE)
         self._raised_log = KeyedLogRateLimiter(_REMINDER)
 
@@ -131,6 +153,11 @@ class Applier:
         """Whether the state is exactly that at ``index``, with no command or restore under way or interrupted."""
         return self._applying is None and self._restoring is None and self.failure is None and not self.stopped
 
+    @property
+    def may_rewind(self) -> bool:
+        """Whether an entry is still to be applied that may need the current snapshot. See ``replay.py``."""
+        return self.index < self._history.last_binding
+
     def pause(self) -> None:
         """Leave the state unchanged until the matching :meth:`resume`. Reads up to ``index`` still complete."""
         self._pauses += 1
@@ -146,11 +173,12 @@ class Applier:
         if self._pauses or self.stopped:
             self.busy = False
         else:
+            self.is_waiting = False
             if self.failure is None:
                 self._apply_batch()
             else:
                 self._finish_failed(self.failure)
-            self.busy = bool(self._queue) and self.failure is None
+            self.busy = bool(self._queue) and not self.is_waiting
         if self._restoring is None:
             self._waiters.applied(self.index)
 
@@ -175,24 +203,28 @@ class Applier:
             self._queue.popleft()
 
     def _restore(self, snapshot: Snapshot) -> bool:
-        """Run one restore step and return whether it was the last. A failure can leave the state inconsistent."""
+        """Run one restore step and return whether it was the last."""
         if self._restoring is None:
             self._restoring = restoring(self._machine, self.system, snapshot.data)
+        if not self._step(self._restoring, snapshot.index):
+            return False
+        self._history.forget(snapshot.index)
+        self._waiters.skip_to(snapshot.index, snapshot.term)
+        return True
+
+    def _step(self, steps: Generator[None, None, None], index: int) -> bool:
+        """Run one step of a restore and return whether it was the last. A failure can leave the state inconsistent."""
         try:
-            next(self._restoring)
+            next(steps)
         except StopIteration:
             self._restoring = None
         except StateMachineFailed:
             raise
         except BaseException as error:
             reraise_fatal(error)
-            text = f"the state machine cannot restore the snapshot at {snapshot.index}: {type(error).__name__}"
+            text = f"the state machine cannot restore the snapshot at {index}: {type(error).__name__}"
             raise MachineFailed(text) from error
-        else:
-            return False
-        self._outcomes.history.forget(snapshot.index)
-        self._waiters.skip_to(snapshot.index, snapshot.term)
-        return True
+        return self._restoring is None
 
     def _apply(self, entry: Entry) -> bool:
         """Apply one entry, and return whether it is finished.
@@ -204,6 +236,8 @@ class Applier:
             self._waiters.reached(entry.index, entry.term)
         result: Any = None
         if entry.command:
+            if entry.index <= self._replay_end and (is_finished := self._before_replay(entry)) is not None:
+                return is_finished
             try:
                 result = self._execute(entry)
             except StateMachineFailed as error:
@@ -223,31 +257,93 @@ class Applier:
                 return self._check_exception(entry, failure, is_logged=True)
         if self._applying is not None:
             return False
+        if entry.index <= self._replay_end:
+            if self._history.is_binding(entry.index):
+                return self._rewind(entry)
+            self._history.record_success(entry.index)
         if self._keyed is not None:
-            result, self._keyed = self.system.record(entry.index, self._keyed, result), None
+            result = self._replay.add_receipt(entry.index, self._keyed, result)
+            self._keyed = None
         if entry.index in self._waiters.entries or self._waiters.forwarded is not None:
             self._waiters.done(entry, result)
         return True
 
+    def _before_replay(self, entry: Entry) -> bool | None:
+        """Return None if a command with an earlier outcome can be applied now, and otherwise whether it is finished."""
+        if self._restoring is not None:
+            return self._go_on_rewinding(entry, self._restoring)
+        if self._replay_end == inf:
+            if not self._outcomes.survey(entry.index):
+                self.is_waiting = True
+                return False
+            self._replay_end = max(self._history.applied, self._outcomes.surveyed or 0)
+        # The leader's snapshot is about to replace the state, and has already replaced the one that a rewind needs.
+        if (
+            self._applying is None
+            and entry.index <= self._raft_log.snapshot.index
+            and self._history.is_binding(entry.index)
+        ):
+            return self._leave_out(entry)
+        return None
+
+    def _rewind(self, entry: Entry) -> bool:
+        """Start to undo an entry that has succeeded against a binding exception, and return whether it is finished."""
+        self._keyed = None
+        snapshot = self._raft_log.snapshot
+        if entry.index <= snapshot.index:  # the leader's, which has arrived during a command of several steps
+            return self._leave_out(entry)
+        level = self._rewind_log.level(time.monotonic())
+        text = "Raft entry %d has raised an exception before, but not in this replay: restoring the state without it"
+        _log.log(level, text, entry.index)
+        self._replay.left_out.add(entry.index)
+        data = snapshot.data if snapshot.index else self._initial_state
+        entries = self._raft_log.slice(snapshot.index + 1, self.index)
+        self._restoring = self._replay.rewinding(partial(restoring, self._machine, self.system, data), entries)
+        return self._go_on_rewinding(entry, self._restoring)
+
+    def _go_on_rewinding(self, entry: Entry, steps: Generator[None, None, None]) -> bool:
+        end = self._clock() + _SECONDS
+        for _ in range(_ENTRIES):
+            if self._step(steps, self._raft_log.snapshot.index):
+                return self._leave_out(entry)
+            if self.stopped or self._clock() >= end:
+                break
+        return False
+
+    def _leave_out(self, entry: Entry) -> bool:
+        """Treat an entry as one that has raised again. It is checked too: a voter's success overrules the exception."""
+        error = RaftError(f"Raft entry {entry.index} was not applied, because it has raised an exception before")
+        return self._check_exception(entry, error, is_logged=True)
+
     def _check_exception(self, entry: Entry, error: Exception, *, is_logged: bool = False) -> bool:
         """Start the check of an exception of ``apply``, and return whether its entry is finished."""
         self._keyed = None
-        self._outcomes.history.record(entry.index)
+        if self._history.has_succeeded(entry.index):
+            self.stopped = True
+            raise changed_outcome(entry.index, error) from error
+        self._was_binding = self._history.is_binding(entry.index)
+        self._history.record(entry.index)
         self._is_failure_logged = is_logged
-        # A status is a response to the proposer, as in the key space, and not a failure.
-        if isinstance(error, GRPCError):
+        # A status is a response to the proposer, as in the key space, and not a failure. But new code may raise one at
+        # a command that has succeeded while this node was away.
+        is_missed = self._history.applied < entry.index <= self._replay_end and not self._was_binding
+        if isinstance(error, GRPCError) and not is_missed:
             self._pass_on(entry, error, is_suspect=False)
             return True
         self.failure = error
+        self._verdict = Verdict.PENDING
         self._outcomes.start(entry.index, error)
         return self._conclude(entry, error)
 
     def _conclude(self, entry: Entry, error: Exception) -> bool:
-        verdict = self._outcomes.verdict()
-        if verdict is Verdict.PENDING:
+        if self._verdict is Verdict.PENDING:
+            self._verdict = self._outcomes.verdict()
+        if self._verdict is Verdict.PENDING or not (self._was_binding or self._store(entry.index)):
+            self.is_waiting = True
             return False
         self.failure = None
-        self._pass_on(entry, error, is_suspect=verdict is Verdict.UNCONFIRMED)
+        is_suspect = self._verdict is Verdict.UNCONFIRMED and not isinstance(error, GRPCError)
+        self._pass_on(entry, error, is_suspect=is_suspect)
         return True
 
     def _pass_on(self, entry: Entry, error: Exception, *, is_suspect: bool) -> None:

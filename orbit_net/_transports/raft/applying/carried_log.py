@@ -17,11 +17,9 @@ from typing import TYPE_CHECKING, Final
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._transports.raft.commands import decode_command
+from orbit_net._transports.raft.applying.replay import apply_entry
 from orbit_net._transports.raft.core.messages import Entry
-from orbit_net._transports.raft.system.entries import MARK
 from orbit_net._transports.raft.system.section import PieceReader
-from orbit_net._transports.raft.system.state import KeyedCommand
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
@@ -80,11 +78,11 @@ class CarriedLog:
 
 
 def replaying(machine: AnyStateMachine, system: SystemState, entries: Sequence[Entry]) -> Iterator[None]:
-    """Apply the entries of a carried log, yielding after each. As in any replay, an exception is a command's result."""
+    """Apply the entries of a carried log, yielding after each. An exception is a command's result."""
     is_logged = False
     for entry in entries:
         try:
-            _apply(machine, system, entry)
+            apply_entry(machine, system, entry, system.record)
         except StateMachineFailed:
             raise
         except BaseException as error:  # noqa: BLE001 - a state machine may raise anything
@@ -94,10 +92,3 @@ def replaying(machine: AnyStateMachine, system: SystemState, entries: Sequence[E
                 text = "applying Raft entry %d from before force-new-cluster raised %s, which counts as its result"
                 _log.warning(text, entry.index, type(error).__name__, exc_info=error)
         yield
-
-
-def _apply(machine: AnyStateMachine, system: SystemState, entry: Entry) -> None:
-    if not entry.command.startswith(MARK):
-        machine.apply(entry.index, decode_command(entry.command))
-    elif isinstance(keyed := system.apply(entry.index, entry.command), KeyedCommand):
-        system.record(entry.index, keyed, machine.apply(entry.index, decode_command(keyed.command)))

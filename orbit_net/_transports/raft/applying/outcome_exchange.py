@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit_net._base.aio.backend import clock
-from orbit_net._transports.raft.core.outcomes import OutcomeCheck, OutcomeHistory, OutcomeReport
+from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
+from orbit_net._transports.raft.core.outcome_survey import OutcomeSurvey
+from orbit_net._transports.raft.core.outcomes import SURVEY, OutcomeCheck, OutcomeReport
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
@@ -32,13 +34,17 @@ class OutcomeExchange:
 
     Attributes:
         send: Sends a query. None if the transport cannot, and every exception is then unconfirmed.
+        surveyed: The last entry that a voter had applied when the survey ended, or None before that.
     """
 
     def __init__(self, core: RaftCore, timeout: float, *, is_witness: bool, wake: Callable[[], None]) -> None:
         self.timeout = timeout
         self.history = OutcomeHistory(core.id)
         self.send: Callable[[OutcomeQuery, OutcomeExchange], None] | None = None
+        self.surveyed: int | None = None
         self._core = core
+        self._has_started_empty = not core.log.last_index
+        self._survey: OutcomeSurvey | None = None
         self._is_witness = is_witness
         self._wake = wake
         self._clock = clock()
@@ -50,7 +56,7 @@ class OutcomeExchange:
 
     def _find_known_from(self) -> None:
         # An earlier run has applied at most this log. If it had another log, then at most what this one has caught up.
-        if self._is_witness and not self._core.newcomer:
+        if self.history.known_from is None and self._is_witness and not self._core.newcomer:
             self.history.known_from = self._core.log.last_index + 1
 
     def _voters(self) -> Set[str]:
@@ -72,6 +78,33 @@ class OutcomeExchange:
         """Take the conflict that has stopped an earlier run."""
         self._check.earlier = conflict
 
+    def survey(self, index: int) -> bool:
+        """Return whether the survey has ended. The first call starts it, before the command at ``index``."""
+        if self.surveyed is None and self._survey is None:
+            self._find_known_from()
+            known_from = self.history.known_from
+            has_missed_nothing = self._has_started_empty and known_from is not None and index >= known_from
+            if has_missed_nothing or not self._is_witness:
+                self._end_survey(0)
+            else:
+                self._survey = OutcomeSurvey(self._core.id, self.timeout, self._clock())
+        survey = self._survey
+        if survey is not None:
+            voters, now = self._voters(), self._clock()
+            if survey.is_complete(voters, self._core.leader, now):
+                self.history.bind(survey.raised)
+                self._end_survey(survey.last)
+            elif self.send is not None:
+                for query in survey.queries(voters, now):
+                    self.send(query, self)
+        return self.surveyed is not None
+
+    def _end_survey(self, last: int) -> None:
+        self.surveyed = last
+        self._survey = None
+        if self._check.earlier is not None:
+            self.history.unbind(self._check.earlier.index)
+
     def start(self, index: int, error: Exception) -> None:
         """Start the check of an exception."""
         self._error = error
@@ -89,7 +122,7 @@ class OutcomeExchange:
 
         Raises :class:`StateMachineFailed` if the node must stop.
         """
-        if self.history.known_from is None:
+        if self.history.known_from is None:  # checked inline: this is the hot path
             self._find_known_from()
         if self._held:
             for sender, (index, reply) in list(self._held.items()):
@@ -127,14 +160,20 @@ class OutcomeExchange:
 
     def receive(self, report: OutcomeReport) -> None:
         """Process the response to a query."""
-        self._check.receive(report)
+        if report.index != SURVEY:
+            self._check.receive(report)
+        elif self._survey is not None:
+            self._survey.receive(report)
         self._wake()
 
     def link_failed(self, query: OutcomeQuery, *, is_refusal: bool) -> None:
-        """Report that a query has failed, or that its target refuses it, as a node of 0.12.0 does."""
+        """Report that a query has failed, or that its target refuses it, as a node of Orbit-RS does."""
         if is_refusal:
             last = self._core.log.commit
-            self._check.receive(OutcomeReport(query.target, query.index, last, known_from=last + 1))
-        else:
+            self.receive(OutcomeReport(query.target, query.index, last, known_from=last + 1))
+            return
+        if query.index != SURVEY:
             self._check.report_unreachable(query.target)
+        elif self._survey is not None:
+            self._survey.report_unreachable(query.target)
         self._wake()

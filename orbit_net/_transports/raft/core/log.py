@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from orbit_net._transports.raft.core.messages import Snapshot
 from orbit_net.errors import InternalError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from orbit_net._transports.raft.core.membership import Membership
-    from orbit_net._transports.raft.core.messages import AppendEntriesRequest, Entry, Snapshot
+    from orbit_net._transports.raft.core.messages import AppendEntriesRequest, Entry
 
 
 def match_entries(log: RaftLog, request: AppendEntriesRequest) -> dict[str, Any] | None:
@@ -89,6 +90,8 @@ class RaftLog:
         """A snapshot from the leader that has not been passed to the driver yet."""
         self.installing = False
         """Whether such a snapshot is not durable yet. While it is not, ``stable`` must not be acknowledged."""
+        self.initial_state: Iterable[bytes] | None = None
+        """The state before the first entry, if it can be sent to a follower."""
         self._persisting: int | None = None
         if self.last_index < snapshot.index or [e.index for e in entries] != list(
             range(self.base + 1, self.last_index + 1)
@@ -138,6 +141,18 @@ class RaftLog:
             if size > max_bytes and count:
                 return tuple(entries[:count])
         return tuple(entries)
+
+    def first_snapshot(self) -> Snapshot | None:
+        """Return the snapshot that replaces the first entry for a follower with an empty log, if there is one.
+
+        With that entry, the follower would begin with the state that its own program has given it. The entry has no
+        command, so the state after it is the initial one. A follower takes a snapshot as committed.
+        """
+        if self.snapshot.index:
+            return self.snapshot
+        if self.initial_state is None or not self.commit or self.entry(1).command:
+            return None
+        return Snapshot(1, self.entry(1).term, self.membership_at(1), self.initial_state)
 
     def up_to_date(self, index: int, term: int) -> bool:
         """Return whether a candidate's log, given by its last entry, is at least as up to date as this (§5.4.1)."""

@@ -9,14 +9,11 @@ the command, and must not serve. So a replica that gets an exception pauses, and
 A voter that misses a timeout is *absent*, and is not awaited until it responds again. The leader is always awaited. If
 no voter has confirmed the exception, the queries go on in the background, and a late report still stops the replica.
 
-Voters respond from memory. A state machine that stores its index skips a replayed command without an exception, even
-one that has raised. So a voter reports a success only for entries that no earlier run of its node can have applied.
-A replica that has stopped keeps the report on its disk.
+Voters respond from their history (see ``outcome_history``). A replica that has stopped keeps the report on its disk.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import inf
@@ -25,13 +22,11 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Set
 
-_MAX_RAISED: Final = 100_000
-"""The entries with an exception that a node retains: ten times the default length of the log."""
-_MAX_REPORTED: Final = 1_000
-"""The entries with an exception in one report, which spares a node that replays its log a round trip for each."""
+SURVEY: Final = 0
+"""The index of a query for all of a node's exceptions, which gets an immediate response (see ``outcome_survey``)."""
 _MAX_DOUBTS: Final = 1_000
 """The unconfirmed exceptions that are checked in the background. The oldest are kept, as later ones may follow them."""
-_ATTEMPTS: Final = 4
+ATTEMPTS: Final = 4
 """Queries to an awaited voter within one timeout."""
 
 
@@ -49,6 +44,7 @@ class OutcomeReport:
     """The outcomes of the entries from ``index`` to ``last`` on ``sender``.
 
     Those in ``raised`` have raised an exception. Of the others, those from ``known_from`` on have succeeded.
+    The response to a survey shows no success: only its exceptions from ``known_from`` on count.
     """
 
     sender: str
@@ -73,40 +69,6 @@ class Conflict:
     index: int
     witness: str
     was_skipped: bool = False
-
-
-class OutcomeHistory:
-    """The outcomes of ``apply`` in this run of ``node``."""
-
-    def __init__(self, node: str) -> None:
-        self.known_from: int | None = None
-        """The first index that no earlier run can have applied, or None while that is unknown."""
-        self._node = node
-        self._forgotten = 0
-        self._raised: list[int] = []
-
-    def record(self, index: int) -> None:
-        """Record an exception at ``index``."""
-        self._raised.append(index)
-        if len(self._raised) > _MAX_RAISED:
-            self.forget(self._raised[_MAX_REPORTED])
-
-    def forget(self, index: int) -> None:
-        """Report nothing about the entries up to ``index``, as when a snapshot has replaced them."""
-        self._forgotten = index
-        del self._raised[: bisect_left(self._raised, index + 1)]
-
-    def report(self, index: int, applied: int) -> OutcomeReport | None:
-        """Return the outcomes from ``index`` on, or None if the node has not got there."""
-        last = max([applied, *self._raised[-1:]])  # the node may be paused at an exception of its own
-        if last < index:
-            return None
-        start = bisect_left(self._raised, index)
-        raised = self._raised[start : start + _MAX_REPORTED]
-        if len(raised) == _MAX_REPORTED:
-            last = raised[-1]
-        known_from = last + 1 if self.known_from is None else max(self.known_from, self._forgotten + 1)
-        return OutcomeReport(self._node, index, last, known_from, frozenset(raised))
 
 
 @dataclass(slots=True)
@@ -211,7 +173,7 @@ class OutcomeCheck:
         index, asked_at = self._asked.get(peer, (0, -inf))
         doubt = self.awaited
         if doubt is not None and peer in self._needed(doubt, leader):
-            return doubt.index if index != doubt.index or now - asked_at >= self._timeout / _ATTEMPTS else None
+            return doubt.index if index != doubt.index or now - asked_at >= self._timeout / ATTEMPTS else None
         if now - asked_at < self._timeout:
             return None
         return next((doubt.index for doubt in self._doubts() if peer in doubt.unanswered), None)

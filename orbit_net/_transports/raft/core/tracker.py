@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.feature_settings import CoreConfig
     from orbit_net._transports.raft.core.eligibility import QuorumEligibility
     from orbit_net._transports.raft.core.log import RaftLog
-    from orbit_net._transports.raft.core.messages import AppendEntriesResponse, Message
+    from orbit_net._transports.raft.core.messages import AppendEntriesResponse, Message, Snapshot
     from orbit_net._transports.raft.core.rejected_messages import RejectedMessages
 
 
@@ -434,7 +434,10 @@ class Replicator:
         prev = progress.next - 1
         term = log.term(prev)
         if term is None:
-            return self._snapshot(peer, progress, round_)
+            return self._snapshot(peer, progress, log.snapshot, round_)
+        # A follower without a log ID is Orbit-RS, which takes no snapshot, or has not responded yet.
+        if not prev and progress.log_id and (first := log.first_snapshot()) is not None:
+            return self._snapshot(peer, progress, first, round_)
         entries = log.batch(progress.next, self._config.max_entries, self._config.max_bytes)
         # Nothing to send; heartbeats maintain leadership.
         if not entries and progress.sent_commit >= self._due:
@@ -446,10 +449,9 @@ class Replicator:
             self._term, self._node, peer, prev, term, entries, log.commit, round_, progress.admitted_log
         )
 
-    def _snapshot(self, peer: str, progress: Progress, round_: int) -> Message | None:
-        """Return a snapshot for a follower whose next entry is compacted (§7), or None if it is not responding."""
+    def _snapshot(self, peer: str, progress: Progress, snapshot: Snapshot, round_: int) -> Message | None:
+        """Return the request with a snapshot for a follower (§7), or None if it is not responding."""
         if not progress.active:
             return None
-        snapshot = self._log.snapshot
         progress.sent_snapshot(snapshot.index)
         return InstallSnapshot(self._term, self._node, peer, snapshot, round_)

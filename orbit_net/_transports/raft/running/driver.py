@@ -21,6 +21,7 @@ from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._transports.raft.core.log import commit_matching
 from orbit_net._transports.raft.core.messages import Role
 from orbit_net._transports.raft.running.disk_watch import DiskWatch
+from orbit_net._transports.raft.running.outcome_recorder import OutcomeRecorder
 from orbit_net._transports.raft.running.ticker import Ticker
 from orbit_net._transports.raft.snapshots.compactor import Compactor
 from orbit_net._transports.raft.snapshots.intake import with_progress
@@ -42,13 +43,14 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._transports.common.feature_settings import RaftConfig
     from orbit_net._transports.raft.core.log import EntryId
     from orbit_net._transports.raft.core.membership import Membership
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
+    from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.raft import RaftCore
     from orbit_net._transports.raft.running.node_stats import NodeReport
     from orbit_net._transports.raft.state_machine import AnyStateMachine
@@ -68,6 +70,8 @@ class Driver:
     Only :meth:`run` waits. ``send`` sends a message to another node, and ``changed`` is called after each turn. A
     storage error, broken invariant, failed restore or unexpected exception stops the driver; it is stored in
     ``failure`` and raised to all waiters. ``stopped`` is set however the driver ends.
+
+    ``record`` has the outcomes of the earlier runs, and ``initial_state`` is the state before the log's first entry.
     """
 
     def __init__(
@@ -78,6 +82,8 @@ class Driver:
         config: RaftConfig,
         *,
         evaluator: Evaluator,
+        record: OutcomeRecord | None,
+        initial_state: Iterable[bytes],
         send: Callable[[Message], None],
         changed: Callable[[], None],
     ) -> None:
@@ -91,15 +97,21 @@ class Driver:
         self._storage = storage
         self._machine = state_machine
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
-        self.outcomes = OutcomeExchange(
-            core,
-            max(config.election_timeout),
-            is_witness=not isinstance(state_machine, NoStateMachine),
-            wake=self._ask_turn,
-        )
+        has_machine = not isinstance(state_machine, NoStateMachine)
+        self.outcomes = OutcomeExchange(core, max(config.election_timeout), is_witness=has_machine, wake=self._ask_turn)
+        if record is not None:
+            self.outcomes.history.load(record)
+        self.recorder = OutcomeRecorder(self.outcomes.history, core.log, storage, self._writer, is_enabled=has_machine)
         self._evaluator = evaluator
         self._applier = Applier(
-            state_machine, evaluator.state, self.waiters, self.outcomes, core.log.applied, wake=self._ask_turn
+            state_machine,
+            evaluator.state,
+            self.waiters,
+            self.outcomes,
+            core.log,
+            store=self.recorder.store,
+            initial_state=initial_state,
+            wake=self._ask_turn,
         )
         self._compactor = Compactor(
             core,
@@ -399,13 +411,14 @@ class Driver:
                 self._check_disk()
             while self.core.has_ready:
                 self._execute(self.core.ready())
-            if self._applier.busy or self._applier.failure is not None:
+            if self._applier.busy or self._applier.is_waiting:
                 self._apply()
             if self.outcomes.poll(self._applier.index):
                 self.announce_commit()  # the voters respond only once they have applied the entry
             if elapsed:
                 self._has_applied = False
                 self._compactor.look()
+                self.recorder.look(self._applier.index)
             if elapsed or not self._ticker.is_next_planned:  # under load, this plans once per tick
                 self._ticker.plan(1 if self._has_applied else self.core.ticks_until_due())
             self._changed()

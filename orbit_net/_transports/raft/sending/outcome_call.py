@@ -1,6 +1,6 @@
 """Carries a query about the outcome of ``apply`` to a peer.
 
-Each query has an ``Exchange`` stream of its own, because a peer of 0.12.0 ends the stream at an unknown message.
+Each query has an ``Exchange`` stream of its own, so that a failed one does not interrupt the replication.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.raft")
 
-_REFUSALS: Final = (Status.UNIMPLEMENTED, Status.INVALID_ARGUMENT, Status.PERMISSION_DENIED, Status.UNAUTHENTICATED)
+_REFUSALS: Final = (Status.UNIMPLEMENTED, Status.PERMISSION_DENIED, Status.UNAUTHENTICATED)
 
 
 async def query_outcome(

@@ -89,7 +89,7 @@ class Compactor:
         size = applier.grown - self._grown + since * _ENTRY
         if (since < self._threshold and size < _LARGE) or self._started is not None:
             return
-        if since <= 0 or not applier.is_between_entries:
+        if since <= 0 or not applier.is_between_entries or applier.may_rewind:
             return
         if self.keeps_whole_log:
             self._warn_of_growth()

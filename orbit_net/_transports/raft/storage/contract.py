@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit_net._transports.raft.core.messages import Entry, HardState
+    from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.outcomes import Conflict
     from orbit_net._transports.raft.storage.memory import Storage
 
@@ -52,3 +53,14 @@ def conflict_of(storage: Storage) -> Conflict | None:
     """Return the last conflict that a loaded storage has recorded. Blocks, and raises :class:`StorageError`."""
     read: Callable[[], Conflict | None] = getattr(storage, "_read_conflict", lambda: None)
     return read()
+
+
+def outcomes_of(storage: Storage) -> OutcomeRecord | None:
+    """Return the outcomes that a loaded storage has recorded. Blocks, and raises :class:`StorageError`."""
+    read: Callable[[], OutcomeRecord | None] = getattr(storage, "_read_outcomes", lambda: None)
+    return read()
+
+
+def outcome_writer(storage: Storage) -> Callable[[OutcomeRecord], None] | None:
+    """Return the method by which ``storage`` records outcomes, unless it is a program's own."""
+    return getattr(storage, "_write_outcomes", None)

@@ -30,6 +30,7 @@ from orbit_net._transports.raft.storage.encoding import (
 from orbit_net._transports.raft.storage.format1 import find_originals, is_format1, read_format1
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import Recovered
+from orbit_net._transports.raft.storage.outcomes import discard_outcomes, read_outcomes, write_outcomes
 from orbit_net.errors import StorageCorrupted, StorageError
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from orbit_net._transports.common.wal import Files, StoredCheckpoint
+    from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.outcomes import Conflict
 
 
@@ -88,6 +90,7 @@ class DurableStorage:
         self._log = RecordLog(directory, advice=_ADVICE, files=self._files, random=random)
         self._migration = Migration(self._log.path, self._files)
         self._hard_state = HardState()
+        self._outcomes: OutcomeRecord | None = None
         self._batches: deque[tuple[int, int]] = deque()  # batch number and last index of each batch with entries
         self._switch = Lock()  # compaction runs concurrently with persist()
         self.snapshot = Snapshot()
@@ -127,6 +130,14 @@ class DurableStorage:
         """Store the conflict at which the node stops."""
         write_conflict(self._log.directory, self._log.log_id, conflict)
 
+    def _read_outcomes(self) -> OutcomeRecord | None:
+        """Return the outcomes of ``apply`` in the earlier runs on the loaded log. Raft calls this at its start."""
+        return self._outcomes
+
+    def _write_outcomes(self, record: OutcomeRecord) -> None:
+        """Replace the stored outcomes."""
+        write_outcomes(self._log.directory, self._log.log_id, record)
+
     def _migrate(self) -> None:
         """Convert a directory of format 1, or finish a conversion that was interrupted."""
         path, files = self.directory, self._files
@@ -164,6 +175,7 @@ class DurableStorage:
         text = "%s. This node will catch up from the others; its old files, %s*, can be deleted"
         _logger.warning(text, damage.__cause__, path)
         self._log.load()
+        self._load_outcomes()
         self._batches.clear()
         # Mark the storage as used, so that it cannot bootstrap a new cluster.
         self.persist(HardState(newcomer=True), None, ())
@@ -171,6 +183,7 @@ class DurableStorage:
 
     def _load(self) -> Recovered:
         batches = self._log.load()
+        self._load_outcomes()
         snapshot = self._read_snapshot()
         entries: list[Entry] = []
         for batch in batches:
@@ -188,6 +201,11 @@ class DurableStorage:
         if snapshot.index:  # a program that uses the storage without a node may start its entries at any index
             check_no_gap(stored, where=self.directory, advice=_ADVICE)
         return stored
+
+    def _load_outcomes(self) -> None:
+        if self._log.fresh:  # the file of an earlier log may be damaged
+            discard_outcomes(self._log.directory)
+        self._outcomes = read_outcomes(self._log.directory, self._log.log_id)
 
     def _recovered(self, snapshot: Snapshot, entries: Sequence[Entry]) -> Recovered:
         self.snapshot = snapshot

@@ -12,6 +12,8 @@ from orbit_net._transports.raft.core.messages import Entry, HardState, Snapshot
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
+
 
 @set_module("orbit_net.raft")
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,7 @@ class MemoryStorage:
         self.snapshot = Snapshot()
         self._empty = True
         self._entries: list[Entry] = []
+        self._outcomes: OutcomeRecord | None = None
 
     def load(self) -> Recovered:
         """Return the stored Raft state: term, vote, snapshot and log entries."""
@@ -111,6 +114,14 @@ class MemoryStorage:
         self.snapshot = replace(snapshot, data=tuple(snapshot.data))
         if self._entries:
             del self._entries[: max(0, first - self._entries[0].index)]
+
+    def _read_outcomes(self) -> OutcomeRecord | None:
+        """Return the outcomes of ``apply`` in the earlier runs on this storage."""
+        return self._outcomes
+
+    def _write_outcomes(self, record: OutcomeRecord) -> None:
+        """Replace the stored outcomes."""
+        self._outcomes = record
 
     def close(self) -> None:
         """Do nothing. The stored state can be loaded again."""

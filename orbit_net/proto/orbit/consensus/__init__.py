@@ -174,7 +174,7 @@ class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=defa
 @_pb.dataclass
 class OutcomeQueryProto(_pb.Message, name="orbit.consensus.OutcomeQueryProto", pool=default_message_pool):
     """A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the
-    receiver has reached that entry. Send it on a stream of its own: a peer without this message ends the stream.
+    receiver has reached that entry. Index 0 requests all entries that have failed, and is answered immediately.
     """
 
     member_id: "str" = _pb.declare(1, "string")

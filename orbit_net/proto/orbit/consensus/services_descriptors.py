@@ -141,7 +141,7 @@ COMMENTS: dict[str, str] = {
     'orbit.consensus.ForwardResponseProto.indexes': 'The log index of each command, or the read index; 0 for a rejection.',
     'orbit.consensus.ForwardResponseProto.errors': 'The reason for each rejection, by position in `indexes`. A rejection without one is temporary.',
     'orbit.consensus.ForwardResponseProto.refusal': 'Why the whole request was rejected; empty if it was not.',
-    'orbit.consensus.OutcomeQueryProto': "A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the\nreceiver has reached that entry. Send it on a stream of its own: a peer without this message ends the stream.",
+    'orbit.consensus.OutcomeQueryProto': "A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the\nreceiver has reached that entry. Index 0 requests all entries that have failed, and is answered immediately.",
     'orbit.consensus.OutcomeQueryProto.member_id': 'The asking member.',
     'orbit.consensus.OutcomeQueryProto.index': 'The log index of the entry.',
     'orbit.consensus.OutcomeReportProto': "The outcomes of a range of entries on one member's state machine.",

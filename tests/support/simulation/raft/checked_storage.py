@@ -26,6 +26,8 @@ class CheckedStorage:
         """Whether the disk is lost or damaged, and the node may not have everything again that it has promised."""
         self.anew = False
         """Whether the log began again after damage: without the first members."""
+        self.outcomes = None
+        """The record of outcomes that the current incarnation has loaded."""
         self._host = host
         self._storage = None
         self._life = 0
@@ -101,6 +103,13 @@ class CheckedStorage:
             self._host.world.broke(InvariantViolation(f"{name} replaces its snapshot at {stored} by {snapshot.index}"))
         with self._operation(None, snapshot, None):
             self._storage.compact(snapshot, first, **options)
+
+    def _read_outcomes(self):
+        self.outcomes = self._storage._read_outcomes()
+        return self.outcomes
+
+    def _write_outcomes(self, record):
+        self._storage._write_outcomes(record)
 
     def close(self):
         self._storage.close()

@@ -6,7 +6,7 @@ import json
 
 from orbit_net.raft import UserCommand
 
-__all__ = ["LocalFault", "Refused", "Registers", "ReplayingRegisters", "SlowRegisters", "digest"]
+__all__ = ["LocalFault", "Refused", "Registers", "ReplayingRegisters", "SlowRegisters", "UpgradedRegisters", "digest"]
 
 _STEP = 0.02
 """Seconds that a piece of a slow snapshot takes: long enough for the snapshot's reader to let other tasks run."""
@@ -24,8 +24,15 @@ class LocalFault(Exception):
 
 def digest(before, index, command):
     """Return the checksum after ``command`` was applied at ``index``."""
+    if _fails_cleanly(command):
+        return before
     number = command.value[0] if isinstance(command, UserCommand) else 0
     return hash((before, index, number))
+
+
+def _fails_cleanly(command):
+    """Return whether a command raises before it changes the state. Every second ``fail`` command does so afterwards."""
+    return isinstance(command, UserCommand) and command.value[1] == "fail" and command.value[0] % 2 == 0
 
 
 class Registers:
@@ -74,9 +81,28 @@ class ReplayingRegisters(Registers):
         try:
             return super().apply(index, command)
         except Refused:
-            if not is_replay:
+            if not (is_replay and _fails_cleanly(command)):
                 raise
         return None
+
+
+class UpgradedRegisters(Registers):
+    """New code with another initial state, in which a ``fail`` command succeeds if ``is_lenient`` is true of its index.
+
+    Both spoil the checksum.
+    """
+
+    def __init__(self, is_lenient):
+        super().__init__()
+        self.values = {"own initial state": 1}
+        self._is_lenient = is_lenient
+
+    def apply(self, index, command):
+        self.digest += self.values.get("own initial state", 0)
+        if _fails_cleanly(command) and self._is_lenient(index):
+            self.digest += 1
+            return None
+        return super().apply(index, command)
 
 
 class SlowRegisters(Registers):
