@@ -77,7 +77,7 @@ async def keyed_calls(node, name):
     """Make each kind of call that takes an idempotency key, and return the results."""
     coordinator, key = node.transactions.coordinator, keyed(f"{name}-é")
     await coordinator.transact([(account(name), "change", 30), (account("shared"), "change", -30)], **key)
-    bought = await coordinator.transact(purchase, **keyed(f"{name}-function"))
+    bought = await coordinator.transact(purchase, request=["purchase", name], **keyed(f"{name}-function"))
     applied = await node.raft.propose(UserCommand({"visit": name}), **key)
     return [bought, applied.index, applied.result, await ReplicatedKeyValue(node.raft).increment("sold", 5, **key)]
 
