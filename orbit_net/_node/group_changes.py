@@ -90,7 +90,8 @@ class ForwardedChanges:
     def _error_of(self, error: GRPCError) -> Exception:
         """Return the error of Raft's interface for a failure of the route."""
         leader = self._raft.get_leader()
-        if (error.status, error.message) in (NO_LEADER, LEADER_CHANGED):
+        # A leader that is a bare RaftMember does not have the method.
+        if (error.status, error.message) in (NO_LEADER, LEADER_CHANGED) or error.status is Status.UNIMPLEMENTED:
             return not_leader(None if leader is None else str(leader))
         if error.status is Status.INVALID_ARGUMENT:
             return ConfigurationError(error.message)
