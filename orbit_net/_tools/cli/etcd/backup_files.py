@@ -1,11 +1,12 @@
 """Options, file handling and progress output shared by the commands that write and read backups."""
 
+import glob
 import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Annotated, BinaryIO, Self
+from typing import Annotated, BinaryIO, Final, Self
 
 import typer
 
@@ -17,6 +18,9 @@ from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.files import full_sync
+
+_RUN_ID: Final = 8
+"""Random bytes in the name of a temporary file."""
 
 ConfigFile = Annotated[
     Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of the node, in TOML.")
@@ -51,22 +55,51 @@ class Progress:
 
 @contextmanager
 def replacing(file: Path) -> Iterator[BinaryIO]:
-    """Give a temporary file, private to the user, that durably replaces ``file`` if the block succeeds."""
-    part = file.with_name(f"{file.name}.part")
+    """Give a new temporary file, private to the user, that durably replaces ``file`` if the block succeeds.
+
+    Each run has its own, and a locked file beside it. So a later run can delete those of a run that was killed.
+    """
+    files = LocalFiles()
+    stem = f"{file.name}.{os.urandom(_RUN_ID).hex()}"
     try:
-        with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
-            yield writing
-            writing.flush()
-            full_sync(writing.fileno())
-        LocalFiles().rename(part, file)
-        LocalFiles().sync_directory(file.absolute().parent)
+        _check_plain(file)
+        _delete_abandoned(file)
+        with _claim(file.with_name(f"{stem}.lock")) as part:
+            with open(part, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
+                yield writing
+                writing.flush()
+                full_sync(writing.fileno())
+            _check_plain(file)
+            files.rename(part, file)
+        files.sync_directory(file.absolute().parent)
     except ConnectionError:
         raise
     except OSError as error:
         raise CommandError(f"{file} cannot be written: {error.strerror or error}") from error
+
+
+def _check_plain(file: Path) -> None:
+    if file.is_symlink() or (file.exists() and not file.is_file()):
+        raise CommandError(f"{file} cannot be written: it is a link, a folder or a device. Name a plain file")
+
+
+@contextmanager
+def _claim(lock_file: Path) -> Iterator[Path]:
+    """Lock a run's temporary file, and give its path. Both files are deleted afterwards."""
+    lock, part = LocalFiles().lock(lock_file), lock_file.with_suffix(".part")
+    try:
+        yield part
     finally:
-        with suppress(OSError):  # it is gone, or this would hide the first error
-            part.unlink()
+        lock.release()
+        for path in (part, lock_file):
+            with suppress(OSError):  # it is gone, or this would hide the first error
+                path.unlink()
+
+
+def _delete_abandoned(file: Path) -> None:
+    for lock_file in file.parent.glob(f"{glob.escape(file.name)}.{'[0-9a-f]' * 2 * _RUN_ID}.lock"):
+        with suppress(OSError), _claim(lock_file):  # a running one has the lock
+            pass
 
 
 def read_file(file: Path) -> Backup | EmbeddedBackup:
