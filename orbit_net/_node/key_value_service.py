@@ -84,11 +84,7 @@ class KeyValueStoreService(GuardedService, KvBase):
     async def put(self, request: PutRequest) -> PutResponse:
         """Write a key."""
         self._check(request, "lease", "prev_kv", "ignore_value", "ignore_lease")
-        try:
-            value = read_json(request.value)
-        except ValueError:
-            text = """a KeyValueStore holds JSON, and the value is none: write a text in double quotes, as '"text"'"""
-            raise GRPCError(Status.INVALID_ARGUMENT, text) from None
+        value = _value_of(request.value)
         with _as_status():
             await self._values.put(_decoded(request.key), value)
         return PutResponse(header=self._route.header())
@@ -156,6 +152,21 @@ def _decoded(key: bytes) -> str:
         return key.decode("utf-8", "surrogatepass")
     except UnicodeDecodeError:
         raise GRPCError(Status.INVALID_ARGUMENT, "the keys of a KeyValueStore are text, and this is no UTF-8") from None
+
+
+def _value_of(data: bytes) -> Any:
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        reason = f"a KeyValueStore holds JSON, and the value is not UTF-8 at byte {error.start}: save it as UTF-8"
+        raise GRPCError(Status.INVALID_ARGUMENT, reason) from None
+    try:
+        return read_json(text)
+    except ValueError as error:
+        reason = f"a KeyValueStore holds JSON, and the value is none: {error}"
+        if not text.lstrip().startswith(("{", "[", '"')):
+            reason += """. Write a text in double quotes, as '"text"'"""
+        raise GRPCError(Status.INVALID_ARGUMENT, reason) from None
 
 
 def _json_of(key: str, value: Any) -> bytes:

@@ -1,30 +1,38 @@
-"""The methods ``Status`` and ``MoveLeader`` of the etcd service ``etcdserverpb.Maintenance``."""
+"""The methods ``Status``, ``Alarm`` and ``MoveLeader`` of the etcd service ``etcdserverpb.Maintenance``."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._operations.etcd.errors import BAD_TRANSFEREE, NO_LEADER
 from orbit_net._operations.etcd.guard import GuardedService
 from orbit_net._operations.etcd.member_list import number_of
+from orbit_net._transports.raft.storage.contract import directory_of
 from orbit_net.errors import NotLeader, ProposalDropped
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import (
+    AlarmRequestAlarmAction,
+    AlarmResponse,
     MoveLeaderResponse,
     StatusResponse,
 )
 from orbit_net.proto.etcdserverpb.services import MaintenanceBase, MaintenanceStub
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from orbit_net._operations.etcd.guard import CallGuard
     from orbit_net._operations.etcd.leader_route import LeaderRoute
     from orbit_net._operations.etcd.member_list import MemberList
     from orbit_net._transports.raft.node import RaftNode
     from orbit_net.proto.etcdserverpb import (
+        AlarmRequest,
         MoveLeaderRequest,
         StatusRequest,
     )
@@ -50,17 +58,31 @@ class LeadershipService(GuardedService, MaintenanceBase):
 
     async def status(self, request: StatusRequest) -> StatusResponse:
         """Return this member's Raft state."""
+        size = max(await self._size(), 1)  # etcdctl divides by it
         status = self._raft.status()
         return StatusResponse(
             header=self._route.header(),
             version=_VERSION,
             leader=0 if status.leader is None else number_of(NodeId.parse(status.leader)),
+            db_size=size,
+            db_size_in_use=size,
             raft_index=status.commit,
             raft_term=status.term,
             raft_applied_index=status.applied,
             errors=[NO_LEADER[1]] if status.leader is None else [],
             is_learner=str(self._raft.node_id) in status.membership.learners,
         )
+
+    async def _size(self) -> int:
+        """Return the bytes of this member's data."""
+        folder = directory_of(self._raft.storage)
+        return 0 if folder is None else await run_to_completion(_size_of, folder)
+
+    async def alarm(self, request: AlarmRequest) -> AlarmResponse:
+        """Report no alarm: a member whose disk is full stops."""
+        if request.action == AlarmRequestAlarmAction.ACTIVATE:
+            raise GRPCError(Status.UNIMPLEMENTED, "alarms cannot be activated by request")
+        return AlarmResponse(header=self._route.header())
 
     async def move_leader(self, request: MoveLeaderRequest) -> MoveLeaderResponse:
         """Transfer leadership to another member."""
@@ -93,3 +115,11 @@ class LeadershipService(GuardedService, MaintenanceBase):
             else:
                 return
         raise GRPCError(*BAD_TRANSFEREE) from reason
+
+
+def _size_of(folder: Path) -> int:
+    total = 0
+    for path in folder.glob("*"):
+        with suppress(OSError):  # a compaction has deleted it
+            total += path.stat().st_size
+    return total

@@ -25,10 +25,15 @@ def use_utf8_output() -> None:
             stream.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
+def argument_bytes(argument: str) -> bytes:
+    """Return an argument as UTF-8, with the bytes that the locale could not decode as they were."""
+    return argument.encode("utf-8", "surrogateescape")
+
+
 def argument_text(argument: str) -> str:
     """Return an argument whose undecodable bytes are read as UTF-8, or raise :class:`CommandError`."""
     try:
-        return argument.encode("utf-8", "surrogateescape").decode()
+        return argument_bytes(argument).decode()
     except UnicodeError as error:
         raise CommandError("an argument is neither in the locale's encoding nor in UTF-8", 2) from error
 

@@ -5,20 +5,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from anyio.lowlevel import checkpoint
-from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.keyspace.backup import with_checksum
 from orbit_net._operations.etcd.leadership import LeadershipService
 from orbit_net.proto.etcdserverpb import (
     AlarmMember,
-    AlarmRequestAlarmAction,
     AlarmResponse,
     AlarmType,
     DefragmentResponse,
     SnapshotResponse,
-    StatusResponse,
 )
-from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -32,7 +28,6 @@ if TYPE_CHECKING:
         AlarmRequest,
         DefragmentRequest,
         SnapshotRequest,
-        StatusRequest,
     )
 
 
@@ -59,11 +54,8 @@ class MaintenanceService(LeadershipService):
         if self._guard.protection is not None:  # Raft accepts no proposal during a transfer
             self._guard.protection.check_operator("move the leader")
 
-    async def status(self, request: StatusRequest) -> StatusResponse:
-        """Return this member's Raft state and store size."""
-        status = await super().status(request)
-        status.db_size = status.db_size_in_use = self._keyspace.versions.size
-        return status
+    async def _size(self) -> int:
+        return self._keyspace.versions.size
 
     async def snapshot(self, request: SnapshotRequest) -> AsyncIterator[SnapshotResponse]:
         """Stream a snapshot of this member's state, for :func:`~orbit_net.keyspace.read_backup`."""
@@ -79,9 +71,7 @@ class MaintenanceService(LeadershipService):
 
     async def alarm(self, request: AlarmRequest) -> AlarmResponse:
         """Report NOSPACE while the quota is exceeded. It clears by itself after deletion and compaction."""
-        if request.action == AlarmRequestAlarmAction.ACTIVATE:
-            raise GRPCError(Status.UNIMPLEMENTED, "alarms cannot be activated by request")
-        alarms = []
+        response = await super().alarm(request)
         if self._keyspace.versions.size > self._max_size and request.alarm in (AlarmType.NONE, AlarmType.NOSPACE):
-            alarms.append(AlarmMember(member_id=self._members.number, alarm=AlarmType.NOSPACE))
-        return AlarmResponse(header=self._route.header(), alarms=alarms)
+            response.alarms.append(AlarmMember(member_id=self._members.number, alarm=AlarmType.NOSPACE))
+        return response

@@ -13,7 +13,7 @@ import typer
 
 from orbit_net._actors.etcd.client import end_of
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.encoding import input_lines
+from orbit_net._tools.cli.encoding import argument_bytes, input_lines
 from orbit_net._tools.cli.etcd.output import print_json, print_pair, print_pairs
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
@@ -99,7 +99,7 @@ class RangeOptions:
         """Return the first key and the ``range_end``."""
         if self.prefix and self.from_key:
             raise CommandError("--prefix and --from-key contradict each other", 2)
-        start = key.encode()
+        start = argument_bytes(key)
         if self.from_key or (self.prefix and not start):
             return start or b"\0", b"\0"
         return start, end_of(start) if self.prefix else b""
@@ -186,7 +186,7 @@ def put(
         orbit-net kv put --plaintext localhost:50051 greeting 'Hello, Ada'
         orbit-net kv put --plaintext localhost:50051 picture < picture.png
     """
-    data = b"" if value is None else value.encode()
+    data = b"" if value is None else argument_bytes(value)
     if value is None and not writing.ignore_value:
         data = sys.stdin.buffer.read()
     try:
@@ -194,7 +194,7 @@ def put(
     except ValueError:
         raise CommandError(f"--lease must be hexadecimal, not {writing.lease!r}", 2) from None
     request = PutRequest(
-        key=name.encode(),
+        key=argument_bytes(name),
         value=data,
         lease=lease,
         prev_kv=writing.prev_kv,
