@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.homes.starts import KnownStarts
+from orbit_net._actors.homes.starts import KnownStarts, Starts
 from orbit_net._actors.homes.store import RecordStore
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
@@ -29,6 +29,19 @@ def test_format_1_is_read_and_written(tmp_path, store):
     path.unlink()
     store.save_starts(known)
     assert path.read_bytes() == FIXTURE.read_bytes().strip()
+
+
+def test_stored_step_shows_that_a_copy_of_a_running_folder_is_older(tmp_path, store):
+    path = shutil.copy(FIXTURE.with_name("known-starts-1-steps.json"), tmp_path / FILE)
+    witness, stored = Starts(1, (1,), store.load_starts()), Path(path).read_bytes().strip()
+    store.save_starts(witness.known)
+    assert Path(path).read_bytes() == stored
+    copy, crashed = (Starts(7, (5, 6), KnownStarts(), (step, 0)) for step in (3, 4))
+    for starts in (copy, crashed):
+        starts.reports[NodeId("a")] = witness.report_for(NodeId("b"), announces=False)
+    assert (copy.missed(), crashed.missed()) == ({NodeId("a"): 9}, {})
+    copy.known = copy.accept_loss()
+    assert not copy.missed()
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from orbit_net._transports.common.wal.owner import read_owner, write_owner
 from orbit_net._transports.raft.core.outcomes import Conflict
 from orbit_net._transports.raft.storage.conflict import read_conflict, write_conflict
 from orbit_net._transports.transactions.storage.hosts import Host, read_hosts, write_hosts
-from orbit_net._transports.transactions.storage.starts import add_start, read_starts
+from orbit_net._transports.transactions.storage.starts import add_start, missing_mark, read_starts, read_steps
 from orbit_net.errors import ConfigurationError, StorageError
 
 DATA = Path(__file__).parent / "data"
@@ -62,7 +63,17 @@ def test_format_1_of_the_starts_file_is_read_and_extended(tmp_path):
     assert read_starts(tmp_path, 7) == ()
     expected = json.loads(path.read_text())
     expected["value"]["starts"].append(add_start(tmp_path, LOG_ID)[-1])
+    expected["value"]["steps"] = [0]
     assert json.loads(path.read_text()) == expected
+
+
+def test_steps_of_the_latest_starts_are_read_and_compared_with_a_record(tmp_path):
+    shutil.copy(DATA / "starts-1-steps.json", tmp_path / ".starts.json")
+    shutil.copy(DATA / "hosts-1-step.json", tmp_path / ".hosts.json")
+    host = read_hosts(tmp_path)["default:b"]
+    missing = partial(missing_mark, read_starts(tmp_path, LOG_ID), read_steps(tmp_path, LOG_ID))
+    assert missing(host.start, host.step) == 13
+    assert [missing(9, 3), missing(7, 0), missing(5, 100), missing(8, 0)] == [None, None, None, 8]
 
 
 def test_hosts_file_with_a_start_is_read_and_written(tmp_path):

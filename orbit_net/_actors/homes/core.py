@@ -216,7 +216,7 @@ class HomesCore:
         if witnesses := self.starts.missed():
             return (
                 f"the node.data folder of {self.node.key} is an older copy: it lacks the commits of shard "
-                f"{names(lost)} since a later start, which is known to {names(witnesses)}. Put the current folder "
+                f"{names(lost)} since it was copied, which are known to {names(witnesses)}. Put the current folder "
                 "back, stop all nodes and restore them from one backup, or run 'orbit-net members accept-loss'"
             )
         return (

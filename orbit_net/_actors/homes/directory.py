@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -104,6 +105,8 @@ class HomeDirectory:
         self._writing = anyio.Lock()
         self._changed = Signal()
         self._checked = False  # whether each node was contacted once
+        self._stepped_writes = 0
+        self._step_due = -inf
         self._has_reports = False  # whether each node was asked for the start that it has recorded
         self._sent: dict[NodeId, tuple[tuple[View, bool], float]] = {}
         self.pause = Pause(node)
@@ -167,12 +170,23 @@ class HomeDirectory:
         while self.failure is None:
             view = self._view
             try:
+                await self._add_step()
                 await self.publish()
             except StorageError:
                 return
             if self._view == view:
                 with anyio.move_on_after(_RETRY):
                     await self._changed.wait()
+
+    async def _add_step(self) -> None:
+        """Make a copy of the folder from before the latest commits an older one. The next exchange announces that."""
+        now, writes = anyio.current_time(), self.custody.writes
+        if self._store is None or len(self.addresses) == 1 or writes == self._stepped_writes or now < self._step_due:
+            return
+        self._stepped_writes, self._step_due = writes, now + _REFRESH
+        with suppress(StorageError):  # transactions report a failure of the disk
+            self.core.starts.steps = await run_watched(self._store, self._store.add_step, self.core.log_id)
+            self._sent = {node: (sent, now) for node, (sent, _) in self._sent.items()}
 
     async def wait_checked(self) -> None:
         """Wait until each other node has answered or failed once."""

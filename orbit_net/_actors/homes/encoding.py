@@ -20,14 +20,22 @@ def view_to_proto(view: View, starts: StartsReport | None = None) -> HomesView:
         node=str(view.node), origin=view.origin, homes=homes, recorded=view.recorded, fresh=view.fresh, used=view.used
     )
     if starts is not None:
-        message.starts = Starts(log_id=starts.log_id, announced=list(starts.announced), recorded=dict(starts.recorded))
+        message.starts = Starts(
+            log_id=starts.log_id,
+            announced=list(starts.announced),
+            recorded=dict(starts.recorded),
+            step=starts.step,
+            recorded_steps=dict(starts.recorded_steps),
+        )
     return message
 
 
 def starts_from_proto(message: HomesView) -> StartsReport:
     """Return the report of starts in a message."""
     starts = message.starts or Starts()
-    return StartsReport(starts.log_id, tuple(starts.announced), dict(starts.recorded))
+    return StartsReport(
+        starts.log_id, tuple(starts.announced), dict(starts.recorded), starts.step, dict(starts.recorded_steps)
+    )
 
 
 def view_from_proto(message: HomesView | None) -> View:

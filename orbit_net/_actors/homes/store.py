@@ -9,7 +9,7 @@ from orbit_net._actors.homes.starts import KnownStarts, Starts
 from orbit_net._transports.common.wal import LocalFiles, RecordLog
 from orbit_net._transports.common.wal.folders import TRANSACTION_LOG, TRANSACTIONS, check_folder, decoding, names_in
 from orbit_net._transports.transactions.storage.marks import read_mark, write_mark
-from orbit_net._transports.transactions.storage.starts import add_start
+from orbit_net._transports.transactions.storage.starts import add_start, add_step, read_steps
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import NodeId
 
@@ -55,8 +55,16 @@ class RecordStore:
 
     def begin_start(self, log_id: int) -> Starts:
         """Store a new start of the open vote log durably, and return all that is stored of starts."""
-        own = add_start(self._folder / "transactions" / "votes", log_id)
-        return Starts(log_id, own, self.load_starts())
+        own = add_start(self._votes, log_id)
+        return Starts(log_id, own, self.load_starts(), read_steps(self._votes, log_id))
+
+    def add_step(self, log_id: int) -> tuple[int, ...]:
+        """Count a step of the current start durably, and return the steps of all starts."""
+        return add_step(self._votes, log_id)
+
+    @property
+    def _votes(self) -> Path:
+        return self._folder / "transactions" / "votes"
 
     def load_starts(self) -> KnownStarts:
         """Return the starts of the other nodes, and those whose loss was accepted."""
@@ -66,7 +74,8 @@ class RecordStore:
             if stored is None:
                 return KnownStarts()
             peers = {NodeId.parse(node): dict(logs) for node, logs in stored["peers"].items()}
-            return KnownStarts(peers, tuple(stored["accepted"]))
+            steps = {NodeId.parse(node): dict(logs) for node, logs in stored.get("steps", {}).items()}
+            return KnownStarts(peers, tuple(stored["accepted"]), steps)
         except StorageError as error:
             raise StorageError(f"{error}. If the file is damaged, delete it") from error
         except (LookupError, TypeError, ValueError, AttributeError, ConfigurationError) as error:
@@ -75,7 +84,10 @@ class RecordStore:
     def save_starts(self, known: KnownStarts) -> None:
         """Store what :meth:`load_starts` returns, durably."""
         peers = {str(node): list(logs.items()) for node, logs in known.peers.items()}
-        write_mark(self._log.path / _KNOWN_STARTS, {"peers": peers, "accepted": known.accepted})
+        stored: dict[str, object] = {"peers": peers, "accepted": known.accepted}
+        if known.steps:
+            stored["steps"] = {str(node): list(logs.items()) for node, logs in known.steps.items()}
+        write_mark(self._log.path / _KNOWN_STARTS, stored)
 
     def close(self) -> None:
         """Close the log and release its lock."""

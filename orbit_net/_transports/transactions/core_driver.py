@@ -113,6 +113,11 @@ class CoreDriver(Generic[Record]):
         return self._open and self.failure is None
 
     @property
+    def writes(self) -> int:
+        """The number of writes to the log since it was opened."""
+        return self._journal.writes
+
+    @property
     def state(self) -> str:
         """A word for the owner's ``repr``."""
         return "failed" if self.failure is not None else "serving" if self._open else "closed"

@@ -223,6 +223,31 @@ async def back_up_and_run_on(nodes, names):
 
 
 @slow
+async def test_copy_of_a_running_folder_is_refused_after_later_commits(tmp_path, monkeypatch):
+    monkeypatch.setattr("orbit_net._actors.homes.directory._RETRY", 0.02)
+    monkeypatch.setattr("orbit_net._actors.homes.directory._REFRESH", 0.02)
+
+    def stored(path):
+        return json.loads((tmp_path / path).read_text())["value"]
+
+    def recorded_step():
+        return max(step for _, step in stored("a/homes/.known-starts.json").get("steps", {}).get("default:b", [(0, 0)]))
+
+    async with running(tmp_path) as nodes:
+        await nodes.ready("ab")
+        await nodes.fill("a")
+        with suppress(shutil.Error):  # a temporary file has just been renamed
+            shutil.copytree(tmp_path / "b", tmp_path / "copy" / "b", ignore=shutil.ignore_patterns("lock"))
+        while recorded_step() <= stored("copy/b/transactions/votes/.starts.json")["steps"][-1]:
+            await nodes.fill("a")
+        await nodes.stop()
+        swap(tmp_path / "b", tmp_path / "copy" / "b")
+        await nodes.ready("ab")
+        with pytest.raises(TransactionAborted, match="of b is an older copy"):
+            await nodes.fill("a")
+
+
+@slow
 @pytest.mark.parametrize("order", ["ab", "ba"], ids=["peer first", "copy first"])
 async def test_older_copy_is_refused_until_its_loss_is_accepted(tmp_path, capsys, order):
     async with running(tmp_path) as nodes:

@@ -36,7 +36,7 @@ from orbit_net._transports.transactions.claims.rules import Judge, obsolete_repl
 from orbit_net._transports.transactions.placement.pause import Pause
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
 from orbit_net._transports.transactions.storage.marks import REPLICATING, read_mark
-from orbit_net._transports.transactions.storage.starts import add_start
+from orbit_net._transports.transactions.storage.starts import add_start, add_step, read_steps
 from orbit_net.errors import ConfigurationError, OrbitError, StorageError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ _FIRST_PAUSE: Final = 0.05
 _WAITING_PAUSE: Final = 1.0
 """The longest pause before the agreement, while transactions are refused."""
 _REPEAT: Final = 30.0
-"""Seconds between the rounds after the agreement. They only reach the peers whose start was missed."""
+"""Seconds between the rounds after the agreement. They carry a new step, and reach a peer whose start was missed."""
 
 _log: Final = logging.getLogger("orbit_net.node")
 
@@ -107,6 +107,8 @@ class Agreement:
         """Whether a first claim is to become binding."""
         self._binds_hosts = peers.is_fixed
         self._has_tried_to_bind = False
+        self._stepped_at = 0
+        """The vote log's count of writes at the last step."""
         self._pause = _FIRST_PAUSE
         self._round = anyio.Lock()
         self._asking_expected = anyio.Lock()
@@ -179,7 +181,9 @@ class Agreement:
         log = self._host.log
         if isinstance(log, DiskVoteLog) and log.directory is not None:
             starts = await run_to_completion(add_start, log.directory, log.log_id)
-            self._log = replace(self._log, log_id=log.log_id, folder=str(log.directory.parent), starts=starts)
+            steps = await run_to_completion(read_steps, log.directory, log.log_id)
+            folder = str(log.directory.parent)
+            self._log = replace(self._log, log_id=log.log_id, folder=folder, starts=starts, steps=steps)
             if self._host.types:
                 await run_to_completion(_check_not_replicating, log.directory, self._host.types)
                 await self._read_record()
@@ -224,8 +228,20 @@ class Agreement:
             if wait.cancelled_caught:
                 self._pause = min(2 * self._pause, _WAITING_PAUSE if self._has_waiting_types else _REPEAT)
                 if not self._due or self._pause == _REPEAT:
+                    await self._add_step()
                     self._due = set(self._others)
         self._wake_up = anyio.Event()
+
+    async def _add_step(self) -> None:
+        """Make a copy of the folder from before the latest commits an older one."""
+        log, writes = self._host.log, self._host.driver.writes
+        if writes == self._stepped_at or not (self._others and isinstance(log, DiskVoteLog) and log.directory):
+            return
+        self._stepped_at = writes
+        # A peer that has recorded the new step would object to a claim that is still on its way.
+        async with self._round, self._asking_expected:
+            self._log = replace(self._log, steps=await run_to_completion(add_step, log.directory, log.log_id))
+            self._planned_types = -1
 
     def _wake(self) -> None:
         self._pause = _FIRST_PAUSE

@@ -31,6 +31,7 @@ class Claim:
     is_binding: bool = False
     is_starting: bool = False
     starts: tuple[int, ...] = ()
+    steps: tuple[int, ...] = ()
 
 
 def lost_ids(replaces: str | None) -> tuple[int, ...]:
@@ -62,6 +63,7 @@ def claim_to_proto(claim: Claim, callee: str) -> proto.Claim:
         is_binding=claim.is_binding,
         is_starting=claim.is_starting,
         starts=list(claim.starts),
+        steps=list(claim.steps),
     )
 
 
@@ -82,4 +84,5 @@ def claim_from_proto(message: proto.Claim, node: str) -> Claim:
         is_binding=message.is_binding,
         is_starting=message.is_starting,
         starts=tuple(message.starts),
+        steps=tuple(message.steps),
     )

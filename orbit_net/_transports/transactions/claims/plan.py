@@ -66,8 +66,10 @@ def plan_claim(
         if log.node in (recorded or given):
             hosts[actor_type] = recorded or given
         if recorded and given != recorded and log.node in (*given, *recorded):
-            disputed[actor_type] = other_hosts(log.node, actor_type, given, log.node, recorded)
-            if not set(given) < set(recorded):
+            if set(given) < set(recorded):
+                disputed[actor_type] = _half_filled(log.node, actor_type, given, recorded)
+            else:
+                disputed[actor_type] = other_hosts(log.node, actor_type, given, log.node, recorded)
                 objections.append(disputed[actor_type])
     stored = frozenset(kind for kind in registered if log.node in hosts.get(kind, ()))
     known = frozenset(kind for kind in stored if judge.recorded_hosts(kind))
@@ -86,3 +88,10 @@ def plan_claim(
         disputed=disputed,
         objection=judge.objection(replace(claim, starts=())) or next(iter(objections), None),
     )
+
+
+def _half_filled(node: str, actor_type: str, given: tuple[str, ...], recorded: tuple[str, ...]) -> str:
+    """Return why a type gets no new actors while the list lacks some of its recorded hosts."""
+    if given:
+        return other_hosts(node, actor_type, given, node, recorded)
+    return f"the resolver of {node} lists no host of {actor_type!r}: add {', '.join(recorded)} to it, with that type"

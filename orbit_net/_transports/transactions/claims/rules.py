@@ -5,7 +5,8 @@ another. Either mistake would restart actors from their initial state. So each n
 of the actor types that it stores. Its peers record that claim, and object to a later one that differs.
 
 - **Another log** is accepted only if the claim ``replaces`` the recorded one.
-- **An older copy** of the log lacks the start that the peer has recorded. It too needs ``replaces``.
+- **An older copy** of the log lacks the start, or the step of it, that the peer has recorded. It too needs
+  ``replaces``.
 - **Other hosts** need a move of states, which rewrites the records of the old and the new hosts. A peer that is neither
   may have missed the move. It follows the claimant's own record, unless its own ``hosts`` disagree.
 - **A type without a record** must have the hosts of the peer's arguments, until the claim is binding. After that, a
@@ -19,6 +20,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from orbit_net._transports.transactions.storage.hosts import GROUP, Host
+from orbit_net._transports.transactions.storage.starts import missing_mark
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -56,12 +58,13 @@ class Judge:
                 f"pass replaces='{known.log_id:x}': its built-in participants then lose all that only that folder "
                 "has. Never start it on the lost folder again"
             )
-        if claim.starts and known.log_id == claim.log_id and known.start not in (0, *claim.starts, *claim.replaces):
+        missing = missing_mark(claim.starts, claim.steps, known.start, known.step)
+        if claim.starts and known.log_id == claim.log_id and missing not in (None, *claim.replaces):
             return (
-                f"the folder {claim.folder} of {claim.node} is an older copy: {self.name} knows of a later start, "
-                "whose commits it lacks. Use the current folder, with its hidden files, or restore the folders of all "
+                f"the folder {claim.folder} of {claim.node} is an older copy: {self.name} knows of later commits, "
+                "which it lacks. Use the current folder, with its hidden files, or restore the folders of all "
                 "nodes from one backup. "
-                f"To accept the loss of those commits on this node alone, pass replaces='{known.start:x}'"
+                f"To accept the loss of those commits on this node alone, pass replaces='{missing:x}'"
             )
         for actor_type, hosts in claim.hosts.items():
             expected = self._expected_hosts(claim, actor_type)
@@ -99,7 +102,9 @@ class Judge:
             host = record.get(claim.node, Host())
             if host.log_id != claim.log_id:
                 host = Host(host.types, claim.log_id, claim.folder)
-            record[claim.node] = replace(host, start=claim.starts[-1]) if claim.starts else host
+            if claim.starts:
+                host = replace(host, start=claim.starts[-1], step=claim.steps[-1] if claim.steps else 0)
+            record[claim.node] = host
         return record
 
 

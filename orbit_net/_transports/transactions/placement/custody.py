@@ -47,6 +47,11 @@ class Custody:
         return log.log_id if isinstance(log, DiskVoteLog) else None
 
     @property
+    def writes(self) -> int:
+        """The number of writes to the vote log since it was opened."""
+        return self._host.driver.writes
+
+    @property
     def used(self) -> bool:
         """Whether any actor has a committed state."""
         return bool(self._core.states)

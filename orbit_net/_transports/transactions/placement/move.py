@@ -45,7 +45,7 @@ from orbit_net._transports.transactions.placement.owners import LOOKUPS_PER_TURN
 from orbit_net._transports.transactions.storage.disk import DiskLog
 from orbit_net._transports.transactions.storage.hosts import GROUP, Host, read_hosts, write_hosts
 from orbit_net._transports.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
-from orbit_net._transports.transactions.storage.starts import add_start, read_starts
+from orbit_net._transports.transactions.storage.starts import add_start, missing_mark, read_starts, read_steps
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId
 
@@ -167,6 +167,7 @@ class Folder:
         self.pinned: list[str] = read_mark(self.votes_path / PINNED, list) or []
         self.hosts = read_hosts(self.votes_path)
         self.starts = read_starts(self.votes_path, self.votes.log_id)
+        self.steps = read_steps(self.votes_path, self.votes.log_id)
         self.rejected: set[AddressableReference] = set()
         self.leaving: defaultdict[NodeId, set[AddressableReference]] = defaultdict(set)
 
@@ -233,10 +234,11 @@ def _check_none_replaced(folders: Mapping[NodeId, Folder], new: Collection[NodeI
     """Raise :class:`ConfigurationError` if a node's states are in another folder, or a newer copy. Blocks."""
     for node, folder in folders.items():
         for host in {other.hosts.get(str(node), Host()) for other in folders.values()}:
-            if host.log_id == folder.votes.log_id and host.start not in (0, *folder.starts):
+            missing = missing_mark(folder.starts, folder.steps, host.start, host.step)
+            if host.log_id == folder.votes.log_id and missing is not None:
                 raise ConfigurationError(
                     f"cannot move states: {folder.path} is an older copy of the folder of {node}. Pass the current "
-                    f"one. If that is lost, first run all nodes, and this one with replaces='{host.start:x}'"
+                    f"one. If that is lost, first run all nodes, and this one with replaces='{missing:x}'"
                 )
             if host.log_id in (0, folder.votes.log_id):
                 continue

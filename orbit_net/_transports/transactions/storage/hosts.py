@@ -33,12 +33,14 @@ class Host:
         log_id: The ID of the vote log that has its states, or 0 if none is known.
         folder: The path by which the node or a move has opened that log's folder.
         start: The ID of the latest known start on that log, or 0. 0.12.0 ignores it, and drops it from the file.
+        step: The latest known step of that start. 0.13.0 ignores and drops it.
     """
 
     types: frozenset[str] = frozenset()
     log_id: int = 0
     folder: str = ""
     start: int = 0
+    step: int = 0
 
 
 def read_hosts(log: Path) -> dict[str, Host]:
@@ -51,7 +53,11 @@ def decode_hosts(entries: Mapping[str, Any], source: str) -> dict[str, Host]:
     try:
         return {
             name: Host(
-                frozenset(entry["types"]), int(entry["log_id"]), str(entry["folder"]), int(entry.get("start", 0))
+                frozenset(entry["types"]),
+                int(entry["log_id"]),
+                str(entry["folder"]),
+                int(entry.get("start", 0)),
+                int(entry.get("step", 0)),
             )
             for name, entry in entries.items()
         }
@@ -66,6 +72,8 @@ def encode_hosts(hosts: Mapping[str, Host]) -> dict[str, Any]:
         entries[name] = {"types": sorted(host.types), "log_id": host.log_id, "folder": host.folder}
         if host.start:
             entries[name]["start"] = host.start
+        if host.step:
+            entries[name]["step"] = host.step
     return entries
 
 

@@ -101,6 +101,8 @@ class Journal(Generic[Record]):
         self._lazy: list[Record] = []
         self._busy = False
         self._closed = False
+        self.writes = 0
+        """Counts the writes to a log that blocks."""
         self._work = LoneSignal()
         self._grown = LoneSignal()
         self._buffered = LoneSignal()
@@ -205,6 +207,7 @@ class Journal(Generic[Record]):
             self._write(records)
 
         self._handed_over = records
+        self.writes += 1
         if is_built_in(self._log):
             return self._thread.complete(write)
         return run_to_completion(raised_by, write)

@@ -37,6 +37,9 @@ class Claim(_pb.Message, name="orbit.embedded.Claim", pool=default_message_pool)
     starts: "list[int]" = _pb.declare(8, "fixed64", repeated=True)
     """The random ID of each start on this vote log, the current one last."""
 
+    steps: "list[int]" = _pb.declare(9, "uint64", repeated=True)
+    """For each of the last `starts`, a count that the node has raised from time to time while it committed."""
+
 
 @_pb.dataclass
 class ClaimResponse(_pb.Message, name="orbit.embedded.ClaimResponse", pool=default_message_pool):
@@ -98,20 +101,21 @@ _pb.register_files(
     default_message_pool,
     {
         'orbit/embedded/claims.proto':
-        b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\x92\x02\x0a\x05Claim\x12+\x0a\x05route\x18\x01 "
+        b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\xa8\x02\x0a\x05Claim\x12+\x0a\x05route\x18\x01 "
         b"\x01(\x0b2\x15.orbit.embedded.RouteR\x05route\x129\x0a\x0aplacements\x18\x02 \x03(\x0b2\x19.orbit.embedded.P"
         b"lacementR\x0aplacements\x12\x15\x0a\x06log_id\x18\x03 \x01(\x04R\x05logId\x12\x16\x0a\x06folder\x18\x04 \x01"
         b"(\x09R\x06folder\x12\x1a\x0a\x08replaces\x18\x05 \x03(\x04R\x08replaces\x12\x1d\x0a\x0ais_binding\x18\x06 "
         b"\x01(\x08R\x09isBinding\x12\x1f\x0a\x0bis_starting\x18\x07 \x01(\x08R\x0aisStarting\x12\x16\x0a\x06starts"
-        b"\x18\x08 \x03(\x06R\x06starts\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09actorType"
-        b"\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStored"
-        b"\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objectio"
-        b"n\x18\x01 \x01(\x09R\x09objection\"X\x0a\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16"
-        b"\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\x12\x1f\x0a\x0bactor_types\x18\x03 \x03(\x09R\x0aactorTypes\""
-        b"\xaa\x01\x0a\x0fNodeDescription\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_ty"
-        b"pes\x18\x02 \x03(\x09R\x0aactorTypes\x12)\x0a\x10replicated_types\x18\x03 \x03(\x09R\x0freplicatedTypes\x121"
-        b"\x0a\x06stored\x18\x04 \x03(\x0b2\x19.orbit.embedded.PlacementR\x06stored2\x96\x01\x0a\x0cClaimService\x12B"
-        b"\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08Describe"
-        b"\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb\x06proto3",
+        b"\x18\x08 \x03(\x06R\x06starts\x12\x14\x0a\x05steps\x18\x09 \x03(\x04R\x05steps\"~\x0a\x09Placement\x12\x1d"
+        b"\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b"
+        b"\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded"
+        b"\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"X\x0a\x05Route\x12\x16"
+        b"\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\x12\x1f\x0a"
+        b"\x0bactor_types\x18\x03 \x03(\x09R\x0aactorTypes\"\xaa\x01\x0a\x0fNodeDescription\x12\x18\x0a\x07members\x18"
+        b"\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18\x02 \x03(\x09R\x0aactorTypes\x12)\x0a\x10replicate"
+        b"d_types\x18\x03 \x03(\x09R\x0freplicatedTypes\x121\x0a\x06stored\x18\x04 \x03(\x0b2\x19.orbit.embedded.Place"
+        b"mentR\x06stored2\x96\x01\x0a\x0cClaimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orb"
+        b"it.embedded.ClaimResponse\x12B\x0a\x08Describe\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescr"
+        b"iptionb\x06proto3",
     },
 )

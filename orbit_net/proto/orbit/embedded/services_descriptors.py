@@ -6,21 +6,21 @@ __all__ = ["COMMENTS", "FILES"]
 
 FILES: tuple[bytes, ...] = (
     # orbit/embedded/claims.proto
-    b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\x92\x02\x0a\x05Claim\x12+\x0a\x05route\x18\x01 \x01("
+    b"\x0a\x1borbit/embedded/claims.proto\x12\x0eorbit.embedded\"\xa8\x02\x0a\x05Claim\x12+\x0a\x05route\x18\x01 \x01("
     b"\x0b2\x15.orbit.embedded.RouteR\x05route\x129\x0a\x0aplacements\x18\x02 \x03(\x0b2\x19.orbit.embedded.PlacementR"
     b"\x0aplacements\x12\x15\x0a\x06log_id\x18\x03 \x01(\x04R\x05logId\x12\x16\x0a\x06folder\x18\x04 \x01(\x09R\x06fol"
     b"der\x12\x1a\x0a\x08replaces\x18\x05 \x03(\x04R\x08replaces\x12\x1d\x0a\x0ais_binding\x18\x06 \x01(\x08R\x09isBin"
     b"ding\x12\x1f\x0a\x0bis_starting\x18\x07 \x01(\x08R\x0aisStarting\x12\x16\x0a\x06starts\x18\x08 \x03(\x06R\x06sta"
-    b"rts\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type\x18\x01 \x01(\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 "
-    b"\x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 "
-    b"\x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09objection\x18\x01 \x01(\x09R\x09objection\"X\x0a"
-    b"\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12\x16\x0a\x06callee\x18\x02 \x01(\x09R\x06callee"
-    b"\x12\x1f\x0a\x0bactor_types\x18\x03 \x03(\x09R\x0aactorTypes\"\xaa\x01\x0a\x0fNodeDescription\x12\x18\x0a\x07mem"
-    b"bers\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types\x18\x02 \x03(\x09R\x0aactorTypes\x12)\x0a\x10repli"
-    b"cated_types\x18\x03 \x03(\x09R\x0freplicatedTypes\x121\x0a\x06stored\x18\x04 \x03(\x0b2\x19.orbit.embedded.Place"
-    b"mentR\x06stored2\x96\x01\x0a\x0cClaimService\x12B\x0a\x0aCheckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.e"
-    b"mbedded.ClaimResponse\x12B\x0a\x08Describe\x12\x15.orbit.embedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb"
-    b"\x06proto3",
+    b"rts\x12\x14\x0a\x05steps\x18\x09 \x03(\x04R\x05steps\"~\x0a\x09Placement\x12\x1d\x0a\x0aactor_type\x18\x01 \x01("
+    b"\x09R\x09actorType\x12\x14\x0a\x05hosts\x18\x02 \x03(\x09R\x05hosts\x12\x1b\x0a\x09is_stored\x18\x03 \x01(\x08R"
+    b"\x08isStored\x12\x1f\x0a\x0bis_recorded\x18\x04 \x01(\x08R\x0aisRecorded\"-\x0a\x0dClaimResponse\x12\x1c\x0a\x09"
+    b"objection\x18\x01 \x01(\x09R\x09objection\"X\x0a\x05Route\x12\x16\x0a\x06caller\x18\x01 \x01(\x09R\x06caller\x12"
+    b"\x16\x0a\x06callee\x18\x02 \x01(\x09R\x06callee\x12\x1f\x0a\x0bactor_types\x18\x03 \x03(\x09R\x0aactorTypes\""
+    b"\xaa\x01\x0a\x0fNodeDescription\x12\x18\x0a\x07members\x18\x01 \x03(\x09R\x07members\x12\x1f\x0a\x0bactor_types"
+    b"\x18\x02 \x03(\x09R\x0aactorTypes\x12)\x0a\x10replicated_types\x18\x03 \x03(\x09R\x0freplicatedTypes\x121\x0a"
+    b"\x06stored\x18\x04 \x03(\x0b2\x19.orbit.embedded.PlacementR\x06stored2\x96\x01\x0a\x0cClaimService\x12B\x0a\x0aC"
+    b"heckClaim\x12\x15.orbit.embedded.Claim\x1a\x1d.orbit.embedded.ClaimResponse\x12B\x0a\x08Describe\x12\x15.orbit.e"
+    b"mbedded.Route\x1a\x1f.orbit.embedded.NodeDescriptionb\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -33,6 +33,7 @@ COMMENTS: dict[str, str] = {
     'orbit.embedded.Claim.is_binding': 'Whether the callee stores the claim. Otherwise it only checks it.',
     'orbit.embedded.Claim.is_starting': 'Whether the node is about to listen.',
     'orbit.embedded.Claim.starts': 'The random ID of each start on this vote log, the current one last.',
+    'orbit.embedded.Claim.steps': 'For each of the last `starts`, a count that the node has raised from time to time while it committed.',
     'orbit.embedded.Placement': 'The hosts of one actor type.',
     'orbit.embedded.Placement.actor_type': 'The actor type.',
     'orbit.embedded.Placement.hosts': 'The nodes that share its actors, each as "namespace:key", sorted.',
