@@ -60,7 +60,7 @@ class TransactionNode(Openable):
     directory with unknown files and no logs is rejected. So are the logs of another node.
 
     The node refuses to open if the ``cached_owner`` of ``resolver`` places a stored state on another node; see
-    :func:`move_states`. Actor types that the program places with ``node=`` are exempt. A resolver that is filled later
+    :func:`move_states`. Actor types that are registered as ``pinned`` are exempt. A resolver that is filled later
     is checked before the first vote.
 
     With a :class:`~orbit_net.directory.StaticNodeResolver`, the listed nodes record each other's folders. A node with a
@@ -183,18 +183,24 @@ class TransactionNode(Openable):
         """The gRPC server settings that accept the message size and keepalive pings of the transaction sender."""
         return ServerSettings.matching(self.sender.pool.config)
 
-    def register(self, actor_type: str, behaviour: Behaviour | PostgresParticipant) -> None:
+    def register(self, actor_type: str, behaviour: Behaviour | PostgresParticipant, *, pinned: bool = False) -> None:
         """Register the transaction logic of an actor type on this node, or the database that has its data.
+
+        With ``pinned``, the program chooses the node of each of these actors itself: it sends Prepare with ``node=``,
+        or from Orbit-RS. Otherwise a node votes NO on a new actor that its static resolver places elsewhere.
 
         Raises :class:`ConfigurationError` if the type is already registered, or if its states would have no log.
         """
         instance("actor_type", actor_type, str, optional=False)
+        instance("pinned", pinned, bool, optional=False)
         recovery = self._branch_recovery
         has_databases = recovery.databases is not None or isinstance(behaviour, PostgresParticipant)
         if has_databases and actor_type and recovery.hosted.find(reference_of(actor_type, "")) is not None:
             raise ConfigurationError(f"the actor type {actor_type!r} is already registered")
         if not isinstance(behaviour, PostgresParticipant):
             self.participants.register(actor_type, behaviour)
+            if pinned:
+                self._placement.pin(actor_type)
             return
         from orbit_net._transports.transactions.serving.databases import Databases  # noqa: PLC0415 - rarely used
 

@@ -30,7 +30,7 @@ NOT_FOUND = f"there is no transaction participant {ANN} on default:a"
 )
 def test_only_the_code_reports_a_missing_participant(text, cause, expected):
     delivery = delivery_of(TransactionMessageResponse(error_message=text, cause=cause), ANN, COMMIT)
-    assert is_not_found(delivery.error, ANN) is expected
+    assert is_not_found(delivery.error) is expected
 
 
 @pytest.mark.anyio

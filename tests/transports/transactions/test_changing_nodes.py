@@ -66,9 +66,9 @@ def folders(root, names):
     return {orbit.NodeId(name): root / name for name in names}
 
 
-def node_in(root, name, resolver, **options):
+def node_in(root, name, resolver, *, pinned=False, **options):
     node = TransactionNode(orbit.NodeId(name), resolver, **memory_logs(directory=root and root / name, **options))
-    node.register("Account", Balance())
+    node.register("Account", Balance(), pinned=pinned)
     return node
 
 
@@ -85,12 +85,12 @@ async def cluster(root, names, wrap=lambda resolver: resolver, **options):
 
 
 @asynccontextmanager
-async def beside_b(root, wrap=lambda resolver: resolver):
+async def beside_b(root, wrap=lambda resolver: resolver, **options):
     """Run the node a, which lists a second host that responds, but records no claims."""
     async with Server([]) as server:
         [address] = await server.listen("127.0.0.1:0")
         resolver = StaticNodeResolver([entry("a"), entry("b", int(address.rpartition(":")[2]))])
-        async with node_in(root, "a", wrap(resolver)) as node:
+        async with node_in(root, "a", wrap(resolver), **options) as node:
             yield node
 
 
@@ -217,7 +217,7 @@ async def test_hung_resolver_does_not_delay_the_start(caplog):
 @pytest.mark.parametrize("wrap", [lambda resolver: resolver, Cached], ids=["static", "own"])
 async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_writes_it(tmp_path, caplog, wrap):
     elsewhere = placed_on(B, "ab")
-    async with beside_b(tmp_path, wrap) as node:
+    async with beside_b(tmp_path, wrap, pinned=True) as node:
         await write(node, elsewhere, manual=True)
         await until((tmp_path / "a" / "votes" / ".pinned.json").exists)
     async with node_in(tmp_path, "a", wrap(listing("ab"))) as node:
@@ -229,19 +229,18 @@ async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_write
         await node_in(tmp_path, "a", wrap(listing("ab"))).open()
 
 
-async def test_manual_states_that_the_resolver_had_placed_are_checked_until_the_pins_are_deleted(tmp_path):
+async def test_manual_states_that_the_resolver_had_placed_are_checked_until_their_type_is_pinned(tmp_path):
     async with node_in(tmp_path, "a", listing("a")) as node:
         await write(node, ACCOUNTS, manual=True)
         await until((tmp_path / "a" / "votes" / ".pinned.json").exists)
-    with pytest.raises(ConfigurationError, match=r"move_states.*delete votes/\.pinned\.json"):
+    with pytest.raises(ConfigurationError, match=r"move_states.*pinned=True"):
         await node_in(tmp_path, "a", listing("ab")).open()
-    (tmp_path / "a" / "votes" / ".pinned.json").unlink()
-    async with node_in(tmp_path, "a", listing("ab")) as node:
+    async with node_in(tmp_path, "a", listing("ab"), pinned=True) as node:
         assert node.state(placed_on(B, "ab")[0]) == 90
 
 
 async def test_pinned_states_without_their_file_are_neither_reported_nor_moved(tmp_path, caplog):
-    async with beside_b(tmp_path) as node:
+    async with beside_b(tmp_path, pinned=True) as node:
         await write(node, ACCOUNTS, manual=True)
     pins = tmp_path / "a" / "votes" / ".pinned.json"
     pins.unlink()

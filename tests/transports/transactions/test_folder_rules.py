@@ -1,14 +1,17 @@
 """A node acknowledges nothing without a log, and refuses a folder that is another node's, new, or an older copy."""
 
+import json
 import re
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from itertools import count, product
 
 import anyio
 import pytest
 
 from orbit_net._transports.common.wal import files
+from orbit_net._transports.transactions.storage.hosts import read_hosts
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import ConfigurationError, TransactionAborted, TransactionRefused
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
@@ -43,11 +46,11 @@ def listed(peers, hosts):
 
 
 @asynccontextmanager
-async def part(name, peers, root, hosts, *, is_filled_later=False, **options):
+async def part(name, peers, root, hosts, *, is_filled_later=False, pinned=False, **options):
     resolver = StaticNodeResolver([] if is_filled_later else listed(peers, hosts))
     node = TransactionNode(NodeId(name), resolver, directory=root / name / "transactions", **options)
     if name in hosts:
-        node.register("Account", Amount())
+        node.register("Account", Amount(), pinned=pinned)
     async with node, Server([node.service]) as server:
         await server.listen(peers[name])
         for info in listed(peers, hosts) if is_filled_later else ():
@@ -241,7 +244,7 @@ async def test_program_that_chooses_the_nodes_itself_can_add_a_host(tmp_path):
     everyone = peers_named("a", "b", "c")
     for hosts, balance in (("ab", 90), ("abc", 80)):
         peers = {name: everyone[name] for name in hosts}
-        async with all_of(part, peers, tmp_path, hosts) as [a, *_]:
+        async with all_of(partial(part, pinned=True), peers, tmp_path, hosts) as [a, *_]:
             for account in ACCOUNTS:
                 identity = TransactionId.generate(A)
                 prepare = Prepare(identity, [TransactionOperation("1", account, "change", -10)])
@@ -250,6 +253,43 @@ async def test_program_that_chooses_the_nodes_itself_can_add_a_host(tmp_path):
                 await a.sender.send_message(account, Commit(identity), node=A)
             await until((tmp_path / "a/transactions/votes/.pinned.json").exists)
             assert {a.state(account) for account in ACCOUNTS} == {balance}
+
+
+async def test_prepare_without_a_log_is_refused_on_the_wrong_host_of_a_type_that_is_not_pinned(tmp_path):
+    """Such a Prepare may be from Orbit-RS, whose resolver places actors by other rules."""
+    async with all_of(part, peers_named("a", "b"), tmp_path, "ab") as [a, _]:
+        for account in ACCOUNTS:
+            prepare = Prepare(TransactionId.generate(A), [TransactionOperation("1", account, "change", -10)])
+            vote = (await a.sender.send_message(account, prepare, node=A)).vote
+            is_own = await a.sender.resolver.resolve_addressable(account) == A
+            assert (vote.kind is VoteKind.YES, "pinned=True" in str(vote)) == (is_own, not is_own)
+
+
+async def test_copy_of_a_running_folder_is_refused_after_later_commits_but_a_crash_is_not(tmp_path, monkeypatch, start):
+    monkeypatch.setattr("orbit_net._transports.transactions.claims.agreement._REPEAT", 0.02)
+    peers, live = peers_named("a", "b"), tmp_path / "live"
+
+    def recorded_step():
+        return read_hosts(live / "a/transactions/votes")["default:b"].step
+
+    def copy(name):
+        with suppress(shutil.Error):  # a temporary file has just been renamed
+            shutil.copytree(live / "b", tmp_path / name / "b", ignore=shutil.ignore_patterns("lock"))
+
+    async with start("a", peers, live, "b") as a:
+        async with start("b", peers, live, "b"):
+            await pay(a, ANN)
+            copy("early")
+            [*_, copied] = json.loads((tmp_path / "early/b/transactions/votes/.starts.json").read_text())["value"][
+                "steps"
+            ]
+            while recorded_step() <= copied:
+                await pay(a, ANN)
+            await pay(a, ACCOUNTS[0])
+        text = await refusal_of(start("b", peers, tmp_path / "early", "b"))
+        assert "is an older copy" in text
+        async with start("b", peers, live, "b") as node:
+            assert node.state(ACCOUNTS[0]) == 90
 
 
 async def test_state_of_another_hosts_actor_is_refused(tmp_path, start):

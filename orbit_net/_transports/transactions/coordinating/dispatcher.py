@@ -126,7 +126,7 @@ class Dispatcher:
     ) -> tuple[str, bool]:
         """Return why an actor's Prepare has failed with ``error``, and whether another attempt may succeed."""
         if isinstance(error, TransactionRefused):
-            if cause_of(error, actor) == Cause.EXCEPTION:
+            if cause_of(error) == Cause.EXCEPTION:
                 return f"{error} to prepare; the cause is in the log of its node", error.retryable
             return f"{actor} refused to prepare: {error}", error.retryable
         if _is_too_large(error):
@@ -144,12 +144,12 @@ class Dispatcher:
         return f"<Dispatcher over {self.route.sender!r}>"
 
 
-def is_not_found(error: OrbitError, actor: AddressableReference) -> bool:
+def is_not_found(error: OrbitError) -> bool:
     """Return whether the resolver or the actor's node knows no such participant."""
     if error.retryable:
         return False
     if isinstance(error, TransactionRefused):
-        return cause_of(error, actor) == Cause.NO_PARTICIPANT
+        return cause_of(error) == Cause.NO_PARTICIPANT
     return isinstance(error, ClusterError)
 
 

@@ -581,7 +581,7 @@ class CoordinatorEngine(Openable):
                 continue
             if delivery.error is None:
                 continue  # the reply comes as a separate message
-            if is_not_found(delivery.error, target):
+            if is_not_found(delivery.error):
                 self._take(partial(self._core.not_found, outgoing.message, target, now))
             if isinstance(outgoing.message, Prepare):
                 self._take(partial(self._core.not_prepared, identity, target, delivery.error, result))

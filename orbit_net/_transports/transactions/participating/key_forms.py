@@ -174,5 +174,5 @@ def _state_in(delivery: Delivery, actor: AddressableReference) -> StateKind | No
     """Return what a node has answered, or None if its participants have failed. Any other keeps no built-in state."""
     if isinstance(delivery.reply, StatusResponse):
         return delivery.reply.state.kind
-    has_failed = isinstance(delivery.error, TransactionRefused) and cause_of(delivery.error, actor) == Cause.EXCEPTION
+    has_failed = isinstance(delivery.error, TransactionRefused) and cause_of(delivery.error) == Cause.EXCEPTION
     return None if has_failed else StateKind.UNKNOWN

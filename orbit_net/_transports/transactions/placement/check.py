@@ -4,15 +4,15 @@ A state is *misplaced* if some form of its key leads to another node, and none l
 ``cached_owner``, because any other lookup may assign a node. Two kinds of correct program have misplaced states:
 
 - One that fills its resolver after opening the node. So nothing is checked while a resolver lists only other nodes.
-- One that sends Prepare itself with ``node=``. The message does not show that, so the node looks up each state that a
-  manual transaction creates. If the state does not belong here even then, its type is *pinned*, which is stored. States
-  of a pinned type are exempt, unless the history shows that a coordinator has written them. A log without that file
-  gets it from the states that it has.
+- One that sends Prepare itself with ``node=``, or whose Orbit-RS coordinators choose the nodes. The message does not
+  show that, so the program registers such a type as *pinned*, which is stored. States of a pinned type are exempt,
+  unless the history shows that a coordinator has written them. A log from before that file gets it from its states.
 
 Any other misplaced state keeps the node from opening. If the resolver did not place all states then, or a static one
 changes later, the check is repeated before the next vote, and the node refuses votes while it fails.
 
-An actor without a state is served only where a static resolver places it, except in a manual transaction.
+An actor without a state is served only where a static resolver places it, except in a manual transaction on a
+pinned type.
 """
 
 from __future__ import annotations
@@ -51,10 +51,9 @@ _log: Final = logging.getLogger("orbit_net.transactions")
 
 _WAIT: Final = 2.0
 """Seconds that a vote waits for a check: enough for 50,000 states. After that it proceeds."""
+_DECLARE: Final = "If the program chooses the nodes of this type itself, register it with pinned=True"
 _RETRY: Final = 10.0
 """Seconds before pins are written again after a failure."""
-_MAX_QUEUED: Final = 10_000
-"""New states that wait for their lookup. Further ones are dropped: any one of them suffices to pin its type."""
 
 
 @dataclass(slots=True)
@@ -79,8 +78,8 @@ class PlacementCheck:
         self._cached_owner: Callable[[AddressableReference], object] | None = getattr(resolver, "cached_owner", None)
         self._pinned: set[str] | None = None
         """None while it is unknown, which exempts all types."""
-        self._created: set[AddressableReference] = set()
-        self._has_created = anyio.Event()
+        self._declared: set[str] = set()
+        self._has_manual_vote = anyio.Event()
         self._refusal: str | None = None
         self._is_due = False
         self._changes = 0
@@ -126,7 +125,7 @@ class PlacementCheck:
         """Start to record pins, and to repeat the check when it is due."""
         if self._is_fixed or self._cached_owner is None:
             return
-        self._inventory.start_task(self._record_pins)
+        self._inventory.start_task(self._store_pins)
         self._inventory.start_task(self._watch, self._listed_hosts())
 
     def _listed_hosts(self) -> set[tuple[NodeId, str]]:
@@ -212,66 +211,71 @@ class PlacementCheck:
             self._check_placed_here(actor)
 
     def check_vote(self, actor: AddressableReference, transaction_id: TransactionId) -> None:
-        """Raise like :meth:`check_read`. A manual transaction may choose the node, which pins the actor's type."""
+        """Raise like :meth:`check_read`. Only a manual transaction on a pinned type may choose the node."""
         self._check_passed()
         if self._inventory.has_state(actor):
             return
-        if transaction_id.log_id or self._is_fixed:
-            self._check_placed_here(actor)
-        elif self._cached_owner is not None and not self._is_pinned(actor) and len(self._created) < _MAX_QUEUED:
-            self._created.add(actor)
-            self._has_created.set()
+        if transaction_id.log_id or not self._is_pinned(actor):
+            self._check_placed_here(actor, is_manual=not transaction_id.log_id)
+        if not transaction_id.log_id:
+            self._has_manual_vote.set()
 
     def _check_passed(self) -> None:
         if self._refusal is not None:
             raise TransactionRefused(self._refusal)
 
-    def _check_placed_here(self, actor: AddressableReference) -> None:
+    def _check_placed_here(self, actor: AddressableReference, *, is_manual: bool = False) -> None:
         if not self._is_static:  # another resolver's cache may be outdated
             return
         owner = self._owner(actor)
         if owner != self._node_id and (owner is not None or self._is_fixed):
+            remedy = "pass the same hosts and peers to all nodes"
+            if is_manual and not self._is_fixed:
+                remedy = f"send it to {owner}. {_DECLARE}"
             raise TransactionRefused(
-                f"{actor} does not belong on {self._node_id}: pass the same hosts and peers to all nodes",
+                f"{actor} does not belong on {self._node_id}: {remedy}",
                 retryable=not self._is_fixed and not self._is_among(Lookup(self._resolver).nodes()),
             )
 
     # --- pins ------------------------------------------------------------------------------------
 
+    def pin(self, actor_type: str) -> None:
+        """Declare that the program places the actors of a type itself."""
+        self._declared.add(actor_type)
+
     @property
     def pinned_types(self) -> frozenset[str]:
-        """The actor types that the program is known to place with ``node=``."""
-        return frozenset(self._pinned or ())
+        """The actor types that the program places itself."""
+        return frozenset(self._declared.union(self._pinned or ()))
 
     def _is_pinned(self, actor: AddressableReference) -> bool:
-        return self._pinned is not None and actor.addressable_type in self._pinned
+        actor_type = actor.addressable_type
+        return actor_type in self._declared or (self._pinned is not None and actor_type in self._pinned)
 
     def _without_pinned(self, misplaced: dict[AddressableReference, NodeId]) -> dict[AddressableReference, NodeId]:
         for actor in self._inventory.possibly_manual(misplaced):
-            if self._pinned is None or actor.addressable_type in self._pinned or actor in self._created:
+            if self._pinned is None or self._is_pinned(actor):
                 del misplaced[actor]
         return misplaced
 
-    async def _record_pins(self) -> None:
-        """Look up the states that manual transactions create, and store the types that the resolver did not place."""
-        if self._pinned is None:
-            self._created.update(self._inventory.possibly_manual(self._inventory.actors()))
-        while True:
-            while not self._created:
-                self._has_created = anyio.Event()
-                await self._has_created.wait()
-            actors = list(self._created)
-            try:
-                findings = await self._survey(actors)
+    async def _store_pins(self) -> None:
+        """Keep the file of the pinned types current, once the log has a manual transaction. A move reads it."""
+        pinned = set(self._pinned or ())
+        if manual := self._inventory.possibly_manual(self._inventory.actors()):
+            self._has_manual_vote.set()
+            if self._pinned is None:
+                findings = await self._survey(manual)
                 pinned = {actor.addressable_type for actor in (*findings.misplaced, *findings.unplaced)}
-                pinned.update(self._pinned or ())
-                if pinned != self._pinned and (directory := self._inventory.directory) is not None:
+        stored, self._pinned = self._pinned, pinned
+        while (directory := self._inventory.directory) is not None:
+            await self._has_manual_vote.wait()
+            self._has_manual_vote = anyio.Event()
+            while (pinned := set(self.pinned_types)) != stored:
+                try:
                     await run_to_completion(write_mark, directory / PINNED, sorted(pinned))
-            except StorageError:  # transactions report a failure of the disk
-                await anyio.sleep(_RETRY)
-            else:
-                self._pinned = pinned
-                self._created.difference_update(actors)
+                    stored = pinned
+                except StorageError:  # transactions report a failure of the disk
+                    await anyio.sleep(_RETRY)
 
     async def _survey(self, actors: Iterable[AddressableReference]) -> _Findings:
         findings = _Findings()
@@ -309,5 +313,5 @@ class PlacementCheck:
             "restore the previous list of nodes, or move the states with orbit_net.transactions.move_states()"
         )
         if not self._is_fixed and self._inventory.possibly_manual(misplaced):
-            text += f". If the program places these actors with node=, delete votes/{PINNED} instead"
+            text += f". {_DECLARE}"
         return text

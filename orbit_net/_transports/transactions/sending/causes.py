@@ -25,7 +25,7 @@ def mark_cause(error: TransactionRefused, cause: Cause) -> None:
     vars(error)["_cause"] = cause
 
 
-def cause_of(error: TransactionRefused, _actor: AddressableReference) -> Cause:
+def cause_of(error: TransactionRefused) -> Cause:
     """Return the cause of a failure that an actor's node has reported. Orbit-RS reports none."""
     cause: Cause = vars(error).get("_cause", Cause.UNSPECIFIED)
     return cause
