@@ -75,9 +75,9 @@ def write_json(value: Any, *, may_be_deep: bool = True) -> str:
     return text
 
 
-def write_exact_keys(value: Any) -> str:
-    """Return JSON like :func:`write_json`, but raise :class:`TypeError` for a key that it would turn into a string."""
-    text = write_json(value)
+def write_exact_keys(value: Any, write: Callable[[Any], str] = write_json) -> str:
+    """Return JSON like ``write``, but raise :class:`TypeError` for a key that it would turn into a string."""
+    text = write(value)
     pending = [value] if "{" in text and _CONVERTED_KEY.search(text) else []
     while pending:
         inner = pending.pop()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.public import set_module
-from orbit_net._base.strict_json import read_json, write_exact_keys
+from orbit_net._base.strict_json import read_json, write_exact_keys, write_unicode_json
 from orbit_net._transports.common.model.frozen import builder
 from orbit_net.errors import CodecError, ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId
@@ -88,7 +88,7 @@ def encode_command(command: RaftCommand) -> bytes:
         case _:
             raise EncodeError(f"{command!r} is not a RaftCommand; propose UserCommand(value) with a JSON value")
     try:
-        return write_exact_keys(value).encode()
+        return write_exact_keys(value, write_unicode_json).encode()
     except (TypeError, ValueError) as error:
         raise EncodeError(f"the command cannot be written as JSON: {error}") from error
 

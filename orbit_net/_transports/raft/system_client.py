@@ -18,7 +18,7 @@ from orbit_net._transports.raft.system.state import MAX_RESULT
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence, Set
 
     from orbit_net._transports.common.idempotency import IdempotencyKey
     from orbit_net._transports.raft.node import RaftNode
@@ -54,10 +54,9 @@ class SystemClient:
         return driver.core.cluster_id.number if driver is not None and self._node.system.is_enabled else None
 
     @property
-    def is_sole_voter(self) -> bool:
-        """Whether this member is the only voter."""
-        core = self._node.started().core
-        return core.log.membership.voters == {core.id}
+    def voters(self) -> Set[str]:
+        """The names of the voters in this member's log."""
+        return self._node.started().core.log.membership.voters
 
     async def wait_usable(self, timeout: float) -> None:
         """Wait for a leader, and enable system entries."""
@@ -105,10 +104,17 @@ class SystemClient:
         outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
         return outcome
 
-    async def next_token(self, timeout: float) -> int:
-        """Return a fencing token that is higher than all earlier ones. Raises like a proposal."""
+    async def join_queue(self, lock: str, timeout: float) -> None:
+        """Add this node to the queue of a lock. Raises like a proposal, and so under a leader of 0.13.0."""
+        await self._node.propose_encoded(encode(new_id(), "queue", None, (lock, str(self._node.node_id))), timeout)
+
+    async def next_token(self, lock: str, dequeued: Sequence[str], timeout: float) -> int:
+        """Return a fencing token that is higher than all earlier ones, and remove nodes from the queue of ``lock``.
+
+        Raises like a proposal.
+        """
         await self._enable(anyio.current_time() + timeout)
-        request = encode(new_id(), "token", None, None)
+        request = encode(new_id(), "token", None, (lock, dequeued))
         outcome: Outcome = (await self._node.propose_encoded(request, timeout)).result
         return int(outcome.result)
 

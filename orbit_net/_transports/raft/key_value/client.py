@@ -166,7 +166,7 @@ class ReplicatedKeyValue:
 
         It yields a fencing token, which is higher than that of every earlier holder. The lock is stored under the key
         ``name``, and renewed in the background. If its holder dies, it passes on after ``ttl`` seconds. The waiters of
-        one node enter in order, but there is no order among nodes. Leaving waits up to 1 s for the release, also after
+        one node enter in order, and the nodes take turns. Leaving waits up to 1 s for the release, also after
         a cancellation.
 
         Raises:

@@ -9,6 +9,10 @@ record, and a waiter from after its node has applied that record. A holder draws
 counter while it has the lease, and so before any later holder does.
 
 The waiters of one node queue in memory, and only the first contends. So a release causes at most one write per node.
+
+The leader sees a release first, and the releasing node knows of it at once. So a node that has been passed over joins
+the lock's queue in the group's table. The others then leave a free lock to the first node in it, for a short time. The
+entry that draws a token removes its node from the queue, together with one that has missed its turn.
 """
 
 from __future__ import annotations
@@ -28,8 +32,9 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
+from orbit_net._transports.raft.system.lock_queues import queue_of
 from orbit_net._transports.raft.system_client import SystemClient
-from orbit_net.errors import ConfigurationError, OrbitError
+from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -52,6 +57,8 @@ _RELEASE_TIMEOUT: Final = 1.0
 """Seconds for which a release delays its caller. After that, the lock expires by itself."""
 _MAX_NAME: Final = 1_024
 """Characters of a name. A write that is too large for Raft would be retried for ever."""
+_TURN: Final = 0.5
+"""The share of the shortest election timeout for which a free lock is left to the first node in its queue."""
 _MAX_SIGHTINGS: Final = 10_000
 """Locks for which a node retains the age of the record. An evicted one only takes longer to expire."""
 
@@ -69,6 +76,7 @@ class _NodeLocks:
     """The state that one node's callers share, by the lock's name.
 
     ``sightings`` has another holder's record and when it was first seen, so that short waits add up to its ``ttl``.
+    For a free lock, it has the queue in place of a record.
     """
 
     queues: WeakValueDictionary[str, _Queue] = field(default_factory=WeakValueDictionary)
@@ -116,6 +124,10 @@ class _Lease:
         self._id = uuid4().hex
         self._writes = 0
         self._needs_release = False
+        self._first_holder: str | None = None
+        """The ID in the first record that this lease has had to wait for."""
+        self._may_queue = True
+        self._dequeued = [str(view.node.node_id)]
         self._confirmed_at = -inf
         """The time before the last successful write was sent."""
         self._loss: str | None = None
@@ -164,19 +176,43 @@ class _Lease:
                 stored = self._stored()
                 if not (stored is None or _is_record(stored)):
                     await self._refuse_other_value()
+                elif self._is_passed_over(stored):
+                    await self._join_queue()
                 elif anyio.current_time() < (expiry := self._expiry_of(stored)):
                     await self._wait_for_change(expiry)
-                elif await self._write(stored):
-                    self._sightings.pop(self._name, None)
-                    return
+                else:
+                    missed = self._queue()[:1] if stored is None else []
+                    if await self._write(stored):
+                        self._dequeued += missed
+                        self._sightings.pop(self._name, None)
+                        return
             except TRANSIENT as error:
                 await pause_or_raise(self._view.node, error)
+
+    def _queue(self) -> list[str]:
+        return queue_of(self._view.node.system.table.get, self._name)
+
+    def _is_passed_over(self, stored: Any) -> bool:
+        """Return whether the lock has gone from one other holder to the next, and this node has yet to queue."""
+        if stored is None or self._is_own(stored):
+            return False
+        self._first_holder = self._first_holder or stored["lock"]
+        if not self._may_queue or stored["lock"] == self._first_holder:
+            return False
+        return str(self._view.node.node_id) not in self._queue()
+
+    async def _join_queue(self) -> None:
+        node = self._view.node
+        try:
+            await SystemClient(node).join_queue(self._name, node.config.proposal_timeout)
+        except ProposalDropped:  # as by a leader of 0.13.0
+            self._may_queue = False
 
     async def _draw_token(self) -> int:
         node, has_warned = self._view.node, False
         while True:
             try:
-                return await SystemClient(node).next_token(node.config.proposal_timeout)
+                return await SystemClient(node).next_token(self._name, self._dequeued, node.config.proposal_timeout)
             except TRANSIENT as error:
                 if not (node.system.is_enabled or has_warned):  # as during an upgrade, which may need an operator
                     _log.warning("%s waits for the lock %s: %s", node.node_id, quoted(self._name), error)
@@ -193,14 +229,20 @@ class _Lease:
             )
 
     def _expiry_of(self, stored: Any) -> float:
-        """Return the time from which this lease may replace a record."""
-        if stored is None or self._is_own(stored):
+        """Return the time from which this lease may replace a record, or take the free lock."""
+        if stored is not None:
+            return -inf if self._is_own(stored) else self._seen_since(stored) + float(stored["ttl"])
+        node, queue = self._view.node, self._queue()
+        if not queue or queue[0] == str(node.node_id):
             return -inf
+        return self._seen_since(queue) + _TURN * node.config.election_timeout[0]
+
+    def _seen_since(self, value: Any) -> float:
         seen, since = self._sightings.get(self._name, (None, 0.0))
-        if seen != stored:
+        if seen != value:
             since = anyio.current_time()
-            self._sightings[self._name] = stored, since
-        return since + float(stored["ttl"])
+            self._sightings[self._name] = value, since
+        return since
 
     # --- holding ---------------------------------------------------------------------------------
 

@@ -9,7 +9,8 @@ request  fields        entry
 enable                 ``enable``
 request  key, value    ``writes``: whether it has succeeded, the result, the writes and a *stamp*
 command  key, command  ``command``: a stamp, whether an earlier entry may have used the key, and the command
-token                  ``writes`` of the row ``token``, with that fencing token as the result
+token    lock, nodes   ``writes`` of the row ``token`` and of the lock's queue, with that token as the result
+queue    lock, node    ``writes`` of the lock's queue
 keyed                  ``repeat``: the index and the result of the first entry; or ``refusal``: a verdict, a reason
 ======== ============= ==========================================================================================
 
@@ -22,7 +23,7 @@ from __future__ import annotations
 import os
 from typing import Any, Final
 
-from orbit_net._base.strict_json import read_own_json, write_json
+from orbit_net._base.strict_json import read_own_json, write_unicode_json
 
 MARK: Final = b' ["orbit '
 """The start of a request or an entry of any format."""
@@ -38,7 +39,7 @@ def new_id() -> str:
 
 def encode(identity: str, *fields: Any) -> bytes:
     """Return the request or the entry with an ID, a kind and its fields."""
-    return f'{_HEAD}{identity}",{write_json(fields)[1:]}'.encode()
+    return f'{_HEAD}{identity}",{write_unicode_json(fields)[1:]}'.encode()
 
 
 def decode(data: bytes) -> list[Any]:

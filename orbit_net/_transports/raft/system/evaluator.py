@@ -20,6 +20,7 @@ from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.core.messages import Role, not_leader
 from orbit_net._transports.raft.system.clock import LAG_ROW
 from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
+from orbit_net._transports.raft.system.lock_queues import joining, leaving
 from orbit_net._transports.raft.system.receipts import Receipt
 from orbit_net.errors import ProposalDropped
 
@@ -133,7 +134,9 @@ class Evaluator:
         if kind == "command" and key is not None:
             plan = self._plan_command(identity, key, value, index, now)
         elif kind == "token":
-            plan = self._plan_token(identity, wall)
+            plan = self._plan_token(identity, value, wall)
+        elif kind == "queue":
+            plan = _plan_own(identity, None, joining(self._read, *value))
         else:
             plan = self._plan_writes(identity, key, value, index, now)
         if len(plan.entry) > limit:
@@ -145,8 +148,7 @@ class Evaluator:
         row = self._read(LAG_ROW)
         now = self._clock.now(core.term, row)
         if (text := self._clock.outdated_row(now, row)) is not None:
-            writes = {LAG_ROW: text}
-            plan = _Plan(encode(LEADERS_ID, "writes", True, None, writes, None), writes)
+            plan = _plan_own(LEADERS_ID, None, {LAG_ROW: text})
             self._add_to_overlay(core.propose(plan.entry, timestamp=wall), plan)
         return now
 
@@ -168,15 +170,15 @@ class Evaluator:
         entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
         return _Plan(entry, {}, key.name, Receipt(key.fingerprint, now + key.ttl, index, ""))
 
-    def _plan_token(self, identity: str, now: int) -> _Plan:
+    def _plan_token(self, identity: str, dequeued: list[Any] | None, now: int) -> _Plan:
         """Count on from the last token, but at least from the time in microseconds.
 
         The count protects against a clock that is behind. The clock protects against a count that has gone back, as
         after lost disks or a restore. Tokens stay close to the clock, since no group commits a million a second.
         """
         token = max(int(self._read(_TOKEN_ROW) or 0) + 1, now * 1_000)
-        writes = {_TOKEN_ROW: str(token)}
-        return _Plan(encode(identity, "writes", True, token, writes, None), writes)
+        queue = {} if dequeued is None else leaving(self._read, *dequeued)
+        return _plan_own(identity, token, {_TOKEN_ROW: str(token), **queue})
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
         if self.execute is None:
@@ -186,6 +188,11 @@ class Evaluator:
             return _Plan(encode(identity, "writes", *evaluation, None), evaluation.writes)
         receipt = Receipt(key.fingerprint, now + key.ttl, index, write_json(evaluation.result))
         return _Plan(encode(identity, "writes", *evaluation, _stamp(key, now)), evaluation.writes, key.name, receipt)
+
+
+def _plan_own(identity: str, result: Any, writes: Mapping[str, str | None]) -> _Plan:
+    """Return the plan for writes to the group's own rows."""
+    return _Plan(encode(identity, "writes", True, result, writes, None), writes)
 
 
 def too_large(size: int, limit: int) -> str:
