@@ -19,12 +19,14 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.termination import call_later
 from orbit_net._base.validation import invalid_argument
-from orbit_net._node.node import EmbeddedNode
+from orbit_net._node.node import EmbeddedNode, log_folders
+from orbit_net._node.predecessor import wait_for_predecessor
 from orbit_net._rpc.server.background import Job, jobs_of
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
+    from pathlib import Path
     from types import TracebackType
 
     from anyio.abc import TaskStatus
@@ -48,6 +50,9 @@ def exit_on_failure(node: Node, *, background: Iterable[Callable[[], Awaitable[o
 
     After a failure it logs the cause, and exits with status 1 and without cleanup, so that a supervisor restarts the
     process. An error while the node opens or closes is raised instead. A node that you stop yourself ends no process.
+
+    If another process has the node's folder, as the old worker does in gunicorn's reload, it first waits up to 25 s.
+    SIGTERM then ends the process.
 
     Args:
         node: The node, not yet open.
@@ -81,6 +86,7 @@ class ExitingNode(Openable, Generic[Node]):
         """Open the node, and return it."""
         self._bind_loop()
         jobs = jobs_of(self._background)
+        await wait_for_predecessor(_log_folders(self._node))
         await self._tasks.open()
         try:
             await self._tasks.start(self._run, jobs)
@@ -158,6 +164,13 @@ class ExitingNode(Openable, Generic[Node]):
 
     def __repr__(self) -> str:
         return f"exit_on_failure({self._node!r})"
+
+
+def _log_folders(node: EmbeddedNode | RaftMember) -> list[Path]:
+    if isinstance(node, EmbeddedNode):
+        return log_folders(node)
+    folder = getattr(node.raft.storage, "directory", None)
+    return [] if folder is None else [folder]
 
 
 def _failure_of(node: EmbeddedNode | RaftMember) -> Exception | None:

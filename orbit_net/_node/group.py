@@ -15,7 +15,7 @@ import anyio
 
 from orbit_net._base.log.escape import printable
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net._transports.raft.member.duties import CONFIG, MemberDuties
+from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
     from pathlib import Path
 
+    from orbit_net._node.settings import PartSettings
     from orbit_net._node.topology import Topology
     from orbit_net._transports.common.replication import Evaluation, Read
     from orbit_net._transports.transactions.claims.client import ClaimClient
@@ -50,14 +51,16 @@ class GroupMember(MemberDuties):
         security: ClusterSecurity | None,
         client: ClaimClient,
         participants: Mapping[str, Behaviour | PostgresParticipant],
+        settings: PartSettings,
     ) -> None:
+        self.transport_config = settings.transport
         self._topology, self._client, self._participants = topology, client, participants
         self._voters = frozenset(map(str, topology.voters))
         self._is_lone = len(self._voters) == 1
         self.raft = RaftConsensus(
             topology.own,
             topology.voters,
-            CONFIG,
+            settings.raft,
             state_machine=state_machine,
             storage=DurableStorage(folder),
             security=security,
@@ -90,7 +93,7 @@ class GroupMember(MemberDuties):
         """Recover the log, and start."""
         addresses = {peer: str(address) for peer, address in self._topology.addresses.items()}
         await self.raft.open()
-        await self.raft.start(GrpcRaftTransport(self._topology.own, addresses))
+        await self.raft.start(GrpcRaftTransport(self._topology.own, addresses, config=self.transport_config))
 
     async def run(self) -> None:
         """Found the group if that is due, and watch it until cancelled. Raises :class:`ConfigurationError`."""
@@ -120,7 +123,7 @@ class GroupMember(MemberDuties):
         with suppress(OrbitError):  # a member is down, or Raft has stopped
             await self.node.wait_until(lambda: self.node.get_leader() is not None, inf)
             if self.node.is_leader():
-                await self.system.wait_usable(CONFIG.proposal_timeout)
+                await self.system.wait_usable(self.raft.config.proposal_timeout)
 
     async def _confirm_no_group(self) -> None:
         own, unconfirmed = self._topology.own, self._topology.others

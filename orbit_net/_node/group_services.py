@@ -34,11 +34,14 @@ class GroupServices:
 
     def __init__(self, group: GroupMember, topology: Topology, check_operator: Callable[[], None]) -> None:
         self._group = group
+        self._topology = topology
         raft, security = group.node, group.node.recognition.security
         addresses = {node: str(address) for node, address in topology.addresses.items()}
         tls = None if security is None else security.tls
         members = MemberList(raft, addresses, "http" if tls is None else "https")
-        channels = ChannelFactory(settings=forwarding_settings(raft, TransportConfig()), tls=tls)
+        channels = ChannelFactory(
+            settings=forwarding_settings(raft, group.transport_config or TransportConfig()), tls=tls
+        )
         self.route = LeaderRoute(raft, members, channels, lambda: raft.started().applied)
         self.changes = raft.changes = ForwardedChanges(raft, self.route)
         guard = CallGuard(raft)
@@ -53,6 +56,18 @@ class GroupServices:
     def report(self, addresses: Mapping[NodeId, str], *, is_ready: bool) -> RaftReport | None:
         """Return the Raft part of the node's report."""
         return raft_report(self._group.node, addresses, catching_up=not is_ready)
+
+    def degraded(self) -> list[str]:
+        """Return a reason if the node is its group's only voter, although the program lists others."""
+        own = self._topology.own
+        others = [voter.key for voter in self._topology.voters if voter != own]
+        if not (others and self._group.members() and self._group.system.voters == {str(own)}):
+            return []
+        reason = (
+            f"it is the only voter of its Raft group, so one lost disk loses all data. Add {', '.join(others)} with "
+            "`orbit-net members add`, or drop them from voters"
+        )
+        return [reason]
 
     def why_not_ready(self) -> str:
         """Return the reason why a node that is not ready is not."""

@@ -9,7 +9,7 @@ import anyio
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Mapping, Set
 
     from orbit_net._node.group import GroupMember
     from orbit_net._transports.common.idempotency import IdempotencyKey
@@ -62,9 +62,9 @@ class LoneGroup:
         return None if self.member is None else self._group.cluster_id
 
     @property
-    def is_sole_voter(self) -> bool:
-        """Whether the member is the only voter."""
-        return self._group.is_sole_voter
+    def voters(self) -> Set[str]:
+        """The names of the voters."""
+        return self._group.voters
 
     async def wait_usable(self, timeout: float) -> None:
         """Start the member, and wait until it is usable."""

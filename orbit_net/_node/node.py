@@ -7,7 +7,7 @@ import socket
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 import anyio
 import anyio.lowlevel
@@ -25,10 +25,12 @@ from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.operator_service import EmbeddedOperatorService
 from orbit_net._node.peer_check import check_peer
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
+from orbit_net._node.settings import read_settings
 from orbit_net._node.topology import ONLY_VOTERS, read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity
 from orbit_net._transports.common.auth.exposure import is_secured, require_loopback
+from orbit_net._transports.common.feature_settings import MEMBER_CONFIG
 from orbit_net._transports.health import OrbitHealthService
 from orbit_net._transports.transactions.claims.client import ClaimClient, channels_for
 from orbit_net._transports.transactions.claims.service import ClaimService
@@ -38,18 +40,21 @@ from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
     from os import PathLike
+    from pathlib import Path
     from types import TracebackType
 
     from orbit_net._node.backup import NodeBackup
     from orbit_net._node.group import GroupMember
     from orbit_net._node.replication import Replication
+    from orbit_net._transports.common.feature_settings import ParticipantConfig, RaftConfig, TransactionConfig
     from orbit_net._transports.common.replication import Group
     from orbit_net._transports.transactions.claims.agreement import Agreement
+    from orbit_net.client import TransportConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import NodeId
     from orbit_net.proto.orbit.shared import InvocationRequestProto
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
-    from orbit_net.server import Server, ServerStream
+    from orbit_net.server import ServerSettings, ServerStream
     from orbit_net.transactions import Behaviour, PostgresParticipant, TransactionId, TransactionNode
 
 _READINESS: Final = "readiness"
@@ -90,19 +95,28 @@ class EmbeddedNode(Openable):
         voters: The peers that have a ``state_machine`` or replicated participants, if not all do.
         invoke: Runs each invocation that arrives on a stream, as for :class:`~orbit_net.actors.OrbitConnectionService`.
         security: TLS, and the authentication of the peers. A client then needs a certificate or the secret to invoke,
-            unless ``authenticate`` or ``security.authorize`` decides. Your own services are not guarded.
+            unless ``authenticate`` or ``security.authorize`` decides. Without ``authenticate`` or required client
+            certificates, your own services need ``server.add_service(service, public=True)``.
         authenticate: An interceptor such as ``BearerAuthentication``, also for your own services. Health checks and the
             peers' calls of the transports skip it. It needs ``security``.
         insecure: Lets a node without ``security`` listen beyond loopback, where any host can then act as a node.
         listen: Where to listen, if not on the node's address in ``peers``.
         replaces: The ID from the error about a new or older folder, or several with commas. It accepts the loss of what
             that folder lacks, and has no effect on a later loss.
+        raft: Raft's timeouts and limits. Derive them from :attr:`DEFAULT_RAFT` with :func:`dataclasses.replace`.
+        transactions: The timeouts and limits of the coordinator.
+        participant_config: Those of the hosted participants.
+        transport: The settings of the connections to the peers. Give all nodes the same ``max_message_size``.
+        server: The settings of the gRPC server. They must admit the peers' messages and pings.
 
     Example::
 
         async with EmbeddedNode("a", peers, data="data/a", state_machine=Counter()) as node:
             await node.run()
     """
+
+    DEFAULT_RAFT: ClassVar[RaftConfig] = MEMBER_CONFIG
+    """The default of ``raft``: it forwards, elects after 1 to 2 s, and gives a proposal 15 s."""
 
     def __init__(
         self,
@@ -121,6 +135,11 @@ class EmbeddedNode(Openable):
         insecure: bool = False,
         listen: str | None = None,
         replaces: str | None = None,
+        raft: RaftConfig | None = None,
+        transactions: TransactionConfig | None = None,
+        participant_config: ParticipantConfig | None = None,
+        transport: TransportConfig | None = None,
+        server: ServerSettings | None = None,
     ) -> None:
         instance("security", security, ClusterSecurity)
         instance("insecure", insecure, bool, optional=False)
@@ -137,8 +156,18 @@ class EmbeddedNode(Openable):
             )
         self._participants = {name: each for name, each in (participants or {}).items() if each is not None}
         storage = _storage_of(data, shared_log, has_raft=has_raft, has_transactions=has_transactions, replaces=replaces)
-        if has_transactions or (has_raft and topology.others):
+        has_peers = has_transactions or (has_raft and bool(topology.others))  # a coordinator also calls its own node
+        if has_peers:
             check_identifies_nodes(security)
+        self._settings = read_settings(
+            self.DEFAULT_RAFT if raft is None else raft,
+            transactions,
+            participant_config,
+            transport,
+            server,
+            has_raft=has_raft,
+            has_peers=has_peers,
+        )
         self._folder = storage if isinstance(storage, DataFolder) else None
         self._has_shared_log = shared_log is not None
         self._listen = listen or peers[name]
@@ -179,7 +208,9 @@ class EmbeddedNode(Openable):
             services.append(self._connection_service(invoke, security))
         self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
         services.append(BackupService(topology, self._operator, self._new_backup))
-        self.server: Server = NodeServer(services, topology, self._operator, security, authenticate, self._step_aside)
+        self.server = NodeServer(
+            services, topology, self._operator, security, authenticate, self._step_aside, self._settings.server
+        )
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
 
     def _add_transactions(
@@ -188,7 +219,13 @@ class EmbeddedNode(Openable):
         from orbit_net._node.transactions import assemble_transactions  # noqa: PLC0415 - only if used
 
         self._transactions, self._agreement = assemble_transactions(
-            self._topology, storage, self._participants, security=security, replaces=replaces, has_group=has_group
+            self._topology,
+            storage,
+            self._participants,
+            self._settings,
+            security=security,
+            replaces=replaces,
+            has_group=has_group,
         )
         return self._agreement.service
 
@@ -198,7 +235,9 @@ class EmbeddedNode(Openable):
         from orbit_net._node.group import GroupMember  # noqa: PLC0415 - only if used
 
         assert self._folder is not None
-        return GroupMember(self._topology, self._folder.raft, machine, security, self._client, self._participants)
+        return GroupMember(
+            self._topology, self._folder.raft, machine, security, self._client, self._participants, self._settings
+        )
 
     def _add_replication(self, claims: ClaimService, security: ClusterSecurity | None) -> None:
         from orbit_net._node.replication import Replication  # noqa: PLC0415 - only if used
@@ -321,7 +360,7 @@ class EmbeddedNode(Openable):
             self._tasks.start_soon(self._follow_readiness)
 
     def _start_replication(self, replication: Replication) -> None:
-        self._operator.type_warnings = replication.placement.warnings
+        self._operator.placement = replication.placement
         if self._lone_group is None:
             self._tasks.start_soon(self._stop_on_failure, replication.placement.run)
             self._tasks.start_soon(replication.engine.run)
@@ -352,7 +391,7 @@ class EmbeddedNode(Openable):
         leader or the node's removal, and while ``shared_log`` is unreachable. Raises if the node stops first.
 
         Without a majority the wait has no end, so keep it out of a web server's lifespan, which no signal interrupts.
-        It does not wait for the peers that must confirm a new folder.
+        It does not wait for the peers that must confirm a new folder, unless it could serve no replicated type.
         """
         self._check_open()
         await self._become_ready()
@@ -371,6 +410,8 @@ class EmbeddedNode(Openable):
         await anyio.lowlevel.checkpoint()
         if self._group is not None:
             await self._group.wait_caught_up()
+            if self._replication is not None:
+                await self._replication.placement.wait_serving()
         elif self._has_shared_log:
             await self._wait_for_log(is_reachable=True)
         self.health.set(_READINESS, ServingStatus.SERVING)
@@ -476,6 +517,12 @@ def _storage_of(
     if data is not None or replaces:
         raise ConfigurationError("a node with shared_log has no folder: omit data and replaces")
     return shared_log
+
+
+def log_folders(node: EmbeddedNode) -> list[Path]:
+    """Return the folders that a node locks while it is open."""
+    folder = node._folder  # noqa: SLF001 - of this module
+    return [] if folder is None else [folder.raft, folder.transactions / "decisions", folder.transactions / "votes"]
 
 
 def _is_locked(error: BaseException | None) -> bool:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from orbit_net._node.topology import Topology
     from orbit_net._node.traffic import TrafficMeter
     from orbit_net._operations.transactions import OpenTransactions
+    from orbit_net._transports.transactions.replicated.placement import GroupPlacement
     from orbit_net.proto.orbit.node import (
         ChangeGroupRequest,
         ChangeGroupResponse,
@@ -44,7 +45,7 @@ class EmbeddedOperatorService(CommonOperatorService):
     Attributes:
         members: The nodes of the cluster.
         group_services: The services of its Raft group, if it has one.
-        type_warnings: Returns the warnings about replicated actor types.
+        placement: Opens its replicated actor types, once it runs.
         is_stopping: Set it when the node starts to shut down.
     """
 
@@ -60,7 +61,7 @@ class EmbeddedOperatorService(CommonOperatorService):
         super().__init__(topology.own, self.members.includes, self.members.addresses, security)
         # A program may secure only its clients, as with TLS alone. Those behind a local proxy are no operators.
         self._trusts_loopback = security is None or security.trust_loopback is True
-        self.type_warnings: Callable[[], list[str]] = list
+        self.placement: GroupPlacement | None = None
         self.is_stopping = False
         self._topology = topology
         self._transactions = transactions
@@ -98,16 +99,19 @@ class EmbeddedOperatorService(CommonOperatorService):
             phase=NodePhase.DRAINING if self.is_stopping else NodePhase.SERVING,
             not_ready=[] if is_ready else [self._why_not_ready()],
             serves=is_ready,
-            warnings=[*current_pacer().warnings(), *(self.type_warnings() if is_ready else ())],
+            warnings=current_pacer().warnings(),
             members=[MemberReport(node_id=node.key, address=at, status="ACTIVE") for node, at in addresses.items()],
             transactions=None if self._transactions is None else TransactionReport(),
             embedded=True,
         )
+        if self.placement is not None and is_ready:
+            report.warnings += self.placement.warnings()
         self._traffic().report(report)
         if self._transactions is not None:
             self._open_transactions().report(report)
         if self.group_services is not None:
             report.raft = self.group_services.report(addresses, is_ready=is_ready)
+            report.degraded += self.group_services.degraded()
         return report
 
     def problem(self) -> str:
@@ -117,6 +121,8 @@ class EmbeddedOperatorService(CommonOperatorService):
     def _why_not_ready(self) -> str:
         if self.is_stopping:
             return _STOPPING
+        if self.placement is not None and (reason := self.placement.why_not_serving) is not None:
+            return reason
         if self.group_services is not None:
             return self.group_services.why_not_ready()
         has_no_log = self._transactions is not None and not self._transactions.coordinator.serving

@@ -6,9 +6,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.validation import instance
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net._rpc.server.server import handlers_by_path
-from orbit_net._transports.common.auth.client_gate import ClientGate, proven_member, warn_of_trusted_loopback
+from orbit_net._transports.common.auth.client_gate import (
+    ClientGate,
+    check_authenticator,
+    proven_member,
+    warn_of_trusted_loopback,
+)
 from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
 from orbit_net._transports.common.auth.member_gate import MemberGate
 from orbit_net.errors import ConfigurationError
@@ -25,7 +31,7 @@ if TYPE_CHECKING:
     from orbit_net.model import NodeId
     from orbit_net.net import Peer, TlsConfig
     from orbit_net.security import ClusterSecurity
-    from orbit_net.server import ServerStream
+    from orbit_net.server import ServerSettings, ServerStream
 
     Call = ServerStream[Any, Any]
 
@@ -52,6 +58,7 @@ class NodeServer(Server):
         security: ClusterSecurity | None,
         authenticate: Interceptor[Call] | None,
         step_aside: Callable[[], Awaitable[None]],
+        settings: ServerSettings | None,
     ) -> None:
         if security is None and authenticate is not None:
             raise ConfigurationError(
@@ -62,18 +69,35 @@ class NodeServer(Server):
         self._operator = operator
         etcd = [] if operator.group_services is None else operator.group_services.services
         self._etcd_methods = set(handlers_by_path(etcd))
+        self._authenticate = authenticate
+        self._public_methods: set[str] = set()
         gates: list[Interceptor[Call]] = []
         if security is not None:
             gates = [self._admit_only_operators, self._client_gate(topology.own, security, authenticate)]
         super().__init__(
-            [*services, operator, *etcd], tls=None if security is None else security.tls, interceptors=gates
+            [*services, operator, *etcd],
+            tls=None if security is None else security.tls,
+            interceptors=gates,
+            settings=settings,
         )
         self._step_aside = step_aside
         self._security = security
 
-    def add_service(self, service: Any) -> None:
-        """Serve one more service. A method of etcd's API replaces the node's own."""
-        paths = self._etcd_methods.intersection(handlers_by_path([service]))
+    def add_service(self, service: Any, *, public: bool = False) -> None:
+        """Serve one more service. A method of etcd's API replaces the node's own.
+
+        With ``public``, its clients need no credentials, and skip the node's ``authenticate``. Without it, a node that
+        has ``security`` raises :class:`ConfigurationError` if nothing would authenticate those clients.
+        """
+        instance("public", public, bool, optional=False)
+        methods = handlers_by_path([service])
+        if not (public or self._authenticates_clients or self._has_own_rules(service, methods)):
+            raise ConfigurationError(
+                f"the node has security=, but would serve {type(service).__name__} to anyone: pass authenticate= to "
+                'the node, or set client_verification="required" in its TlsConfig. If anyone may call the service, or '
+                "it checks its callers itself, use add_service(service, public=True)"
+            )
+        paths = self._etcd_methods.intersection(methods)
         replaced = {path: self._handlers.pop(path) for path in paths}
         try:
             super().add_service(service)
@@ -81,6 +105,28 @@ class NodeServer(Server):
             self._handlers.update(replaced)
             raise
         self._etcd_methods -= paths
+        if public:
+            self._public_methods.update(methods)
+
+    @property
+    def _authenticates_clients(self) -> bool:
+        """Whether each client of a program's service is authenticated, or else the node has no security at all."""
+        security = self._security
+        if security is None or self._authenticate is not None:
+            return True
+        return security.tls is not None and security.tls.client_verification == "required"
+
+    def _has_own_rules(self, service: Any, methods: Collection[str]) -> bool:
+        """Return whether a service is built in, and admits clients by ``security``, as those of a key space do."""
+        is_of_transport = all(method.startswith("/orbit.") and is_essential(method) for method in methods)
+        return is_of_transport or getattr(service, "_is_guarded", False)
+
+    async def _authenticate_unless_public(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
+        assert self._authenticate is not None
+        if call.method in self._public_methods:
+            await proceed(call)
+        else:
+            await self._authenticate(call, proceed)
 
     async def _admit_only_operators(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
         """Close the command line's services to clients. A program's rules for those are about its own services."""
@@ -100,7 +146,9 @@ class NodeServer(Server):
         self, own: NodeId, security: ClusterSecurity, authenticate: Interceptor[Call] | None
     ) -> Interceptor[Call]:
         if authenticate is not None:
+            check_authenticator(authenticate)
             warn_of_trusted_loopback(security)
+            authenticate = self._authenticate_unless_public
         elif security.authorize is None:
             authenticate = self._reject_anonymous
         members = self._operator.members

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._transports.transactions.claims.agreement import Agreement
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit_net._node.folder import DataFolder
+    from orbit_net._node.settings import PartSettings
     from orbit_net._node.topology import Topology
     from orbit_net.security import ClusterSecurity
     from orbit_net.transactions import Behaviour
@@ -25,6 +26,7 @@ def assemble_transactions(
     topology: Topology,
     storage: DataFolder | str,
     participants: Mapping[str, Behaviour | PostgresParticipant],
+    settings: PartSettings,
     *,
     security: ClusterSecurity | None,
     replaces: str | None,
@@ -32,12 +34,18 @@ def assemble_transactions(
 ) -> tuple[TransactionNode, Agreement]:
     """Return the components of a node whose ``storage`` is a folder, or the connection string of a shared log."""
     resolver = resolver_of(topology.hosts, topology.addresses, topology.why_no_host)
+    options: dict[str, Any] = {
+        "security": security,
+        "config": settings.transactions,
+        "participant_config": settings.participants,
+        "transport": settings.transport,
+    }
     if isinstance(storage, str):
-        node = TransactionNode(topology.own, resolver, shared_log=storage, security=security)
+        node = TransactionNode(topology.own, resolver, shared_log=storage, **options)
         _tolerate_outage_at_start(node)
     else:
         node_class = _group_node_class() if has_group else TransactionNode
-        node = node_class(topology.own, resolver, directory=storage.transactions, security=security, replaces=replaces)
+        node = node_class(topology.own, resolver, directory=storage.transactions, replaces=replaces, **options)
     messenger = messenger_of(node.sender)
     assert messenger is not None
     messenger.voters = sorted(topology.voters, key=lambda voter: voter != topology.own)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_net._transports.raft.member.duties import CONFIG
+from orbit_net.node import EmbeddedNode
 
 
 @pytest.fixture
@@ -18,4 +18,4 @@ def impatient(monkeypatch):
 
 @pytest.fixture
 def frequent_snapshots(monkeypatch):
-    monkeypatch.setattr("orbit_net._node.group.CONFIG", replace(CONFIG, snapshot_threshold=4))
+    monkeypatch.setattr(EmbeddedNode, "DEFAULT_RAFT", replace(EmbeddedNode.DEFAULT_RAFT, snapshot_threshold=4))

@@ -33,7 +33,7 @@ async def test_any_member_writes_and_reads(tmp_path):
 
 async def test_lone_node_starts_its_election_without_a_timeout(tmp_path, monkeypatch):
     config = RaftConfig(forward=True, election_timeout=(3600, 3601))
-    monkeypatch.setattr("orbit_net._node.group.CONFIG", config)
+    monkeypatch.setattr("orbit_net.node.EmbeddedNode.DEFAULT_RAFT", config)
     for term in (1, 2):
         async with group(peers_named("a"), tmp_path) as [node]:
             assert node.raft.get_current_term() == term

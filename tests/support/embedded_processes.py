@@ -236,12 +236,15 @@ async def serve(
         from support.postgres_bank import change
 
         participants["Row"] = PostgresParticipant(database, change)
-    if snapshot_threshold is not None:
+    options = {}
+    if snapshot_threshold is not None and hasattr(EmbeddedNode, "DEFAULT_RAFT"):
+        options["raft"] = replace(EmbeddedNode.DEFAULT_RAFT, snapshot_threshold=snapshot_threshold)
+    elif snapshot_threshold is not None:  # this runs in the last release too
         from orbit_net._node import group as member
 
         member.CONFIG = replace(member.CONFIG, snapshot_threshold=snapshot_threshold)
     store = KeyValueStore() if has_store else None
-    node = EmbeddedNode(name, peers, data=name, participants=participants, hosts=hosts, state_machine=store)
+    node = EmbeddedNode(name, peers, data=name, participants=participants, hosts=hosts, state_machine=store, **options)
     async with node, anyio.create_task_group() as tasks:
         tasks.start_soon(_run_commands, Commands(node, store), tasks)
         await node.run()

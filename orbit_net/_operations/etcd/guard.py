@@ -93,6 +93,8 @@ class CallGuard:
 class GuardedService(Service):
     """A service whose calls pass a :class:`CallGuard`."""
 
+    _is_guarded = True
+
     def __init__(self, guard: CallGuard) -> None:
         self._guard = guard
         self._cluster_tls = guard.security and guard.security.tls

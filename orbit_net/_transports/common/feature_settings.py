@@ -149,6 +149,10 @@ def _range(given: Any) -> tuple[float, float]:
     return duration(f"{name}[0]", low), duration(f"{name}[1]", high)
 
 
+MEMBER_CONFIG: Final = RaftConfig(forward=True, election_timeout=(1.0, 2.0), proposal_timeout=15.0)
+"""The default of a ``RaftMember`` and an ``EmbeddedNode``. A proposal outlasts several elections."""
+
+
 @set_module("orbit_net.transactions")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionConfig:

@@ -10,7 +10,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Set
 
     from orbit_net._transports.common.idempotency import IdempotencyKey
 
@@ -76,8 +76,8 @@ class Group(Protocol):
         """The group's cluster ID. It is None only before the member has been usable for the first time."""
 
     @property
-    def is_sole_voter(self) -> bool:
-        """Whether this member is the only voter."""
+    def voters(self) -> Set[str]:
+        """The names of the voters in this member's log."""
 
     async def wait_usable(self, timeout: float) -> None:
         """Wait until a leader is known, and all members understand requests. No error leaves a request in doubt."""

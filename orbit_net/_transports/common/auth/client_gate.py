@@ -42,7 +42,9 @@ _OPEN: Final = (*_SELF_GUARDED, "/grpc.health.v1.Health/", "/orbit.shared.Health
 _OF_NODES: Final = (*_SELF_GUARDED, "/orbit.shared.ConnectionService/GetConnectionInfo")
 
 
-def _check_interceptor(authenticate: Callable[..., object]) -> None:
+def check_authenticator(authenticate: Callable[..., object]) -> None:
+    """Raise :class:`ConfigurationError` unless ``authenticate`` is a server's interceptor."""
+    capable("authenticate", authenticate, ("__call__",))
     try:
         signature(authenticate).bind(None, None)
     except ValueError:  # compiled code may have no signature
@@ -68,9 +70,8 @@ class ClientGate:
     def __init__(
         self, node_id: NodeId, find_member: Callable[[Peer], NodeId | None], authenticate: Interceptor[Call] | None
     ) -> None:
-        capable("authenticate", authenticate, ("__call__",))
         if authenticate is not None:
-            _check_interceptor(authenticate)
+            check_authenticator(authenticate)
         self._node_id = node_id
         self._authenticate = authenticate
         self._find_member = find_member

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.system import WINDOWS
+from orbit_net._transports.common.wal.files import LocalFiles
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
@@ -23,6 +24,9 @@ _ASIDE: Final = "damaged-"
 NUMBERED: Final = re.compile(rf"({_SEGMENT}|{_CHECKPOINT})\d{{12}}")
 """The names of segments and checkpoints. A file with another name is never removed or renamed."""
 SET_ASIDE: Final = re.compile(rf"{_ASIDE}(\d+)-.+")
+
+
+_LOCK: Final = "lock"
 
 
 def segment_name(number: int) -> str:
@@ -48,7 +52,7 @@ class LogDirectory:
         make_directory(self.path, self._files)
         self._files.check_privacy(self.path)
         try:
-            self._lock = self._files.lock(self.path / "lock")
+            self._lock = self._files.lock(self.path / _LOCK)
         except BlockingIOError as error:
             raise StorageError("the log directory is in use by another process, or already open in this one") from error
 
@@ -137,6 +141,16 @@ class LogDirectory:
         if self._lock is not None:
             self._lock.release()
             self._lock = None
+
+
+def is_locked(path: Path) -> bool:
+    """Return whether the log in a directory is open, in any process. Blocks."""
+    try:
+        if (path / _LOCK).exists():
+            LocalFiles().lock(path / _LOCK).release()
+    except OSError as error:  # opening the log reports any other
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def make_directory(path: Path, files: Files) -> None:

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
-from orbit_net._transports.common.feature_settings import RaftConfig
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.core.tracker import Replication
 from orbit_net.errors import NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, RaftError
@@ -28,8 +27,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.raft")
 
-CONFIG: Final = RaftConfig(forward=True, election_timeout=(1.0, 2.0), proposal_timeout=15.0)
-"""The election timeout is that of an ``OrbitNode``, and a proposal outlasts several elections."""
+
 _ELECTIONS: Final = 5
 """Longest election timeouts without a leader after which a member is not ready: several failed elections."""
 _HAND_OVER: Final = 5.0

@@ -13,9 +13,9 @@ from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._rpc.services.health.registry import HealthRegistry, ServingStatus
 from orbit_net._transports.common.auth.cluster_security import tls_of
-from orbit_net._transports.common.feature_settings import RaftConfig
+from orbit_net._transports.common.feature_settings import MEMBER_CONFIG, RaftConfig
 from orbit_net._transports.raft.consensus import RaftConsensus, node_of
-from orbit_net._transports.raft.member.duties import CONFIG, MemberDuties
+from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
 from orbit_net._transports.raft.service import RaftService
 from orbit_net._transports.raft.state_machine import check_state_machine
@@ -89,7 +89,7 @@ class RaftMember(Openable):
         self.raft = RaftConsensus(
             node_id,
             list(addresses) if voters is None else voters,
-            config or CONFIG,
+            config or MEMBER_CONFIG,
             state_machine=state_machine,
             storage=storage,
             security=security,

@@ -242,7 +242,8 @@ class GroupEngine(CoordinatorEngine):
         assert self._group.cluster_id is not None
         if is_of_other_group(identity, self._group.cluster_id):
             return True
-        return identity.coordinator == self.node_id and self._group.is_sole_voter and self._core.lacks_run(identity)
+        is_sole_voter = self._group.voters == {str(self.node_id)}
+        return is_sole_voter and identity.coordinator == self.node_id and self._core.lacks_run(identity)
 
     @checkpoint_failures
     async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:

@@ -2,7 +2,8 @@
 
 A type that is new to the group needs a response from every peer. None may host it, and each former host in any peer's
 record must have moved its states. A host does that at its start, after :func:`replicate_states` has marked its folder.
-Each member then records the group as the type's host, and so objects to any node that claims the type later.
+Each member then records the group as the type's host, and so objects to any node that claims the type later. The
+listed voters must be members by then, or a node that has run alone would go on acknowledging on its one disk.
 
 A new type may also be an old one under another name. So it stays closed while the group has states of a type that the
 program lists neither with a participant nor as retired. Nothing is stored about a retirement, so a rollback ends it.
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.aio.gather import gather
+from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.escape import printable
 from orbit_net._base.log.rate_limit import LogRateLimiter
@@ -32,7 +34,7 @@ from orbit_net._transports.transactions.storage.marks import HOSTS, REPLICATING,
 from orbit_net.errors import ConfigurationError, OrbitError, RaftError
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection, Iterator, Mapping
     from pathlib import Path
 
     from orbit_net._transports.transactions.claims.client import ClaimClient
@@ -91,6 +93,10 @@ class GroupPlacement:
         self.moving: set[str] = set()
         """The types whose states this node is to move into the group."""
         self._round = anyio.Lock()
+        self._round_ended = Signal()
+        self._absent: dict[str, str] = {}
+        """For each type that waits only for nodes that are down or no members, the reason."""
+        self._has_served = False
         self._warnings = LogRateLimiter.for_connections()
 
     @property
@@ -131,6 +137,25 @@ class GroupPlacement:
             for warning in self.warnings():
                 _log.warning("%s %s", self._own, warning)
 
+    @property
+    def why_not_serving(self) -> str | None:
+        """Why a node that has just started can serve no type, if that is for want of a peer.
+
+        A voter that lacks a type does not count: it gets it later in a rolling deployment, once this node is ready.
+        """
+        closed = self._actors.closed
+        if self._has_served or len(closed) < len(self._actors.types):
+            return None
+        reasons = [f"it serves no replicated type yet: {why}" for name, why in self._absent.items() if name in closed]
+        return reasons[0] if reasons else None
+
+    async def wait_serving(self) -> None:
+        """Wait until :attr:`why_not_serving` is None, beside :meth:`run`. Raises like that."""
+        await self.advance()
+        while self.why_not_serving is not None:
+            await self._round_ended.wait()
+        self._has_served = True
+
     def warnings(self) -> list[str]:
         """Return what an operator must know about the closed types, and about states that no participant serves."""
         texts = [f"refuses transactions on {name!r}: {reason}" for name, reason in self._actors.closed.items()]
@@ -155,6 +180,7 @@ class GroupPlacement:
                 closed.update(dict.fromkeys(closed, str(error)))
             for actor_type in [actor_type for actor_type in closed if self._is_open(actor_type)]:
                 await self._open(actor_type)
+            self._round_ended.set()
 
     def _is_open(self, actor_type: str) -> bool:
         return type_row(actor_type) in self._group.table
@@ -179,7 +205,11 @@ class GroupPlacement:
         for actor_type in types:
             obstacles = [self._former_host_obstacle(actor_type, self._own, judge.recorded_hosts(actor_type))]
             obstacles += [self._obstacle(actor_type, *each) for each in sorted(descriptions.items())]
-            obstacle = next(filter(None, obstacles), None) or await self._unlisted_obstacle(actor_type)
+            obstacle = next(filter(None, obstacles), None)
+            self._absent.pop(actor_type, None)
+            if obstacle is None and (obstacle := self._absence(descriptions)) is not None:
+                self._absent[actor_type] = printable(obstacle)
+            obstacle = obstacle or await self._unlisted_obstacle(actor_type)
             if obstacle is not None:
                 self._actors.closed[actor_type] = printable(obstacle)
             elif not self._is_open(actor_type):
@@ -195,10 +225,21 @@ class GroupPlacement:
         unlisted = self._unlisted.found
         return f"it is new, and {_describe_unlisted(unlisted)}" if unlisted else None
 
+    def _absence(self, descriptions: Mapping[NodeId, NodeDescription | OrbitError | None]) -> str | None:
+        for peer, description in sorted(descriptions.items()):
+            if isinstance(description, OrbitError):
+                return (
+                    f"a new actor type needs a response from every peer. Start {peer}, and see its log: {description}"
+                )
+        if missing := [voter.key for voter in self._voters if str(voter) not in self._group.voters]:
+            return (
+                f"its Raft group lacks the listed voters {', '.join(missing)}. Add each with `orbit-net members add` "
+                "or raft.add_node(), or drop it from voters"
+            )
+        return None
+
     def _obstacle(self, actor_type: str, peer: NodeId, description: NodeDescription | OrbitError | None) -> str | None:
-        if isinstance(description, OrbitError):
-            return f"a new actor type needs a response from every peer. Start {peer}, and see its log: {description}"
-        if description is None:
+        if description is None or isinstance(description, OrbitError):
             return None
         if actor_type in description.actor_types:
             return f"{peer} hosts it. Pass the same hosts to all nodes"
