@@ -161,6 +161,25 @@ def restore(operator):
     assert operator.ask("kv get", "a", f"check/{len(operator.values)}") == ""
 
 
+@procedure("Grow from one node")
+def grow(operator):
+    for name in "abc":
+        operator.lose_disk(name)
+    operator.values.clear()
+    operator.run("""export PEERS='{"a": "10.0.0.1:7300"}'""")
+    operator.start("a")
+    operator.run("until orbit-net health --plaintext 10.0.0.1:7300 --service readiness; do sleep 1; done")
+    operator.verify()
+    operator.stop("a")
+    operator.next(5)
+    with pytest.raises(RuntimeError, match="the only voter"):
+        operator.ask("status", "a", "--interval 0")
+    operator.next(3)
+    operator.lose_disk("a")
+    operator.start("a")
+    operator.run("until orbit-net health --plaintext 10.0.0.1:7300 --service readiness; do sleep 1; done")
+
+
 def test_each_section_with_commands_has_a_procedure():
     assert PROCEDURES.keys() == {title for title, commands in SECTIONS.items() if commands}
 

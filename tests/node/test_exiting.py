@@ -13,7 +13,7 @@ from orbit_net.frameworks import lifespan
 from orbit_net.node import EmbeddedNode, exit_on_failure
 from orbit_net.raft import ReplicatedKeyValue
 from support.checkpoints import at_every_checkpoint
-from support.embedded_nodes import is_ready, member, peers_named
+from support.embedded_nodes import is_ready, logged, member, peers_named
 from support.etcd_server import free_ports
 from support.settle import until
 from support.timeouts import HANG
@@ -203,3 +203,18 @@ def test_blocking_program_exits_with_1_when_the_storage_of_its_member_fails(back
     assert (done.returncode, done.stdout) == (1, "running\n")
     assert "exiting with status 1" in done.stderr
     assert "no space left" in done.stderr
+
+
+@pytest.mark.slow
+async def test_node_waits_for_the_one_that_still_has_its_folder(tmp_path, caplog):
+    peers, found = peers_named("a"), []
+
+    async def follow():
+        async with exit_on_failure(member("a", peers, tmp_path)) as node:
+            found.append(await ReplicatedKeyValue(node.raft).get("worker"))
+
+    async with anyio.create_task_group() as tasks, member("a", peers, tmp_path) as old:
+        tasks.start_soon(follow)
+        await logged(caplog, "is in use by another process")
+        await ReplicatedKeyValue(old.raft).put("worker", "old")
+    assert found == ["old"]

@@ -5,11 +5,14 @@ import json
 import pytest
 
 from orbit_net.actors import connect
+from orbit_net.channelz import ChannelzService
 from orbit_net.client import Channel, ChannelSettings
-from orbit_net.errors import OrbitError, RpcError
+from orbit_net.errors import ConfigurationError, OrbitError, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
 from orbit_net.model import NodeId
 from orbit_net.node import EmbeddedNode
+from orbit_net.proto.grpc.channelz.v1 import GetServersRequest
+from orbit_net.proto.grpc.channelz.v1.services import ChannelzStub
 from orbit_net.proto.orbit.consensus import VoteRequestProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 from orbit_net.proto.orbit.embedded import Route
@@ -131,3 +134,24 @@ async def test_claim_service_serves_only_the_peer_that_a_call_names(tmp_path, ca
     async with host("a", peers, tmp_path, {}, security=secret(), **options):
         await call_as("b")
         assert [await status_of(call_as(name)) for name in (None, "c", "x")] == [Status.PERMISSION_DENIED] * 3
+
+
+@pytest.mark.parametrize("options", [{}, {"authorize": lambda *_: True}], ids=["secret", "authorize"])
+async def test_own_service_is_refused_if_nothing_would_authenticate_its_clients(tmp_path, options):
+    peers = peers_named("a")
+    node = EmbeddedNode("a", peers, security=secret(**options))
+    with pytest.raises(ConfigurationError, match="public=True"):
+        node.server.add_service(ChannelzService())
+    node.server.add_service(ChannelzService(), public=True)
+    async with node, Channel(peers["a"]) as channel:
+        assert (await ChannelzStub(channel).get_servers(GetServersRequest())).end
+
+
+@pytest.mark.parametrize("public", [False, True])
+async def test_only_a_public_service_skips_authenticate(public):
+    peers = peers_named("a")
+    node = EmbeddedNode("a", peers, security=secret(), authenticate=BearerAuthentication(verify))
+    node.server.add_service(ChannelzService(), public=public)
+    async with node, Channel(peers["a"]) as channel:
+        call = ChannelzStub(channel).get_servers(GetServersRequest())
+        assert (await call).end if public else await status_of(call) is Status.UNAUTHENTICATED

@@ -7,6 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._transports.raft.consensus import node_of
+from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, EncodeError, NotLeader, RaftError
 from orbit_net.raft import AppendEntriesRequest, AppendEntriesResponse, KeyValueStore, ReplicatedKeyValue
 from support.checkpoints import at_every_checkpoint
@@ -42,6 +43,37 @@ class Job:
     async def start(self, tasks, node, **options):
         tasks.start_soon(lambda: self.run(node, **options))
         await eventually(lambda: self.holder == node)
+
+
+async def test_follower_gets_a_lock_that_the_leader_keeps_retaking():
+    async def keep_working(node):
+        while True:
+            await job.run(node, 0.05)
+
+    async with key_value_group() as cluster, anyio.create_task_group() as tasks:
+        job, leader, [follower, _] = Job(cluster), await cluster.leader(), cluster.followers()
+        tasks.start_soon(keep_working, leader.node_id)
+        for _ in range(3):
+            await anyio.sleep(1)
+            before = len(job.tokens)
+            with anyio.fail_after(TTL):
+                await job.run(follower, 0)
+            assert len(job.tokens) - before < 10
+        tasks.cancel_scope.cancel()
+
+
+async def test_node_that_has_left_the_queue_delays_only_one_acquisition():
+    async with key_value_group() as cluster:
+        job, leader, [follower, _] = Job(cluster), await cluster.leader(), cluster.followers()
+        await job.run(leader.node_id, 0)
+        await SystemClient(node_of(cluster.nodes[follower])).join_queue("job", 5)
+        assert node_of(leader).system.table["lock-queue/1/job"] == f'["{follower}"]'  # the stored format
+        waits = []
+        for _ in range(2):
+            began = anyio.current_time()
+            await job.run(leader.node_id, 0)
+            waits.append(anyio.current_time() - began)
+        assert waits[1] < leader.config.election_timeout[0] / 2 <= waits[0]
 
 
 @pytest.mark.parametrize("machine", MACHINES)

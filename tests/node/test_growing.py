@@ -1,0 +1,48 @@
+"""A node serves a new replicated type only once its peers are there, and says so."""
+
+import pytest
+
+from orbit_net.errors import TransactionAborted
+from orbit_net.raft import KeyValueStore
+from orbit_net.transactions import replicate_states
+from support.embedded_nodes import is_ready, logged
+from support.replicated_nodes import ANN, BOB, bank, transfer
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+
+async def test_lone_node_that_has_used_a_key_serves_again_once_the_new_voters_are_members(tmp_path, caplog):
+    async with bank(tmp_path, started=False) as nodes:
+        everyone, nodes.peers = nodes.peers, {"a": nodes.peers["a"]}
+        await nodes.start("a")
+        await nodes["a"].transact(transfer(30), idempotency_key="order")
+        await nodes.stop()
+        await replicate_states("a", tmp_path / "a", ["Account"])
+        nodes.peers = everyone
+        await nodes.start("b", "c", "a", wait=False)
+        await logged(caplog, "lacks the listed voters b, c")
+        with pytest.raises(TransactionAborted, match="members add"):
+            await nodes["a"].transact(transfer(1), within=0.01)
+        assert not is_ready(nodes.nodes["a"])
+        for name in "bc":
+            await nodes.nodes["a"].raft.add_node(name, everyone[name])
+        await nodes["a"].transact(transfer(30))
+        await nodes.nodes["c"].wait_ready()
+        await nodes.destroy("a")
+        await nodes["b"].transact(transfer(30), idempotency_key="order")
+        assert await nodes.read("b", ANN, BOB) == [40, 160]
+
+
+async def test_node_is_not_ready_until_a_listed_peer_has_responded_once(tmp_path, caplog):
+    async with bank(tmp_path, "ab", started=False, voters=["a"]) as nodes:
+        await nodes.start("b", participants={})
+        await nodes.start("a", participants={}, state_machine=KeyValueStore())
+        await nodes.stop()
+        await nodes.start("a", wait=False, state_machine=KeyValueStore())
+        await logged(caplog, "needs a response from every peer")
+        assert not is_ready(nodes.nodes["a"])
+        await nodes.start("b", participants={})
+        await nodes.nodes["a"].wait_ready()
+        await nodes.stop()
+        await nodes.start("a", state_machine=KeyValueStore())
+        await nodes["a"].transact(transfer(1))
