@@ -16,8 +16,8 @@ from orbit_net.keyspace import Keyspace, KeyspaceServer
 from orbit_net.model import NodeId
 from orbit_net.net import TlsConfig
 from orbit_net.node import EmbeddedNode
-from orbit_net.proto.etcdserverpb import MemberListRequest, PutRequest, RangeRequest
-from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub
+from orbit_net.proto.etcdserverpb import AlarmRequest, MemberListRequest, PutRequest, RangeRequest, StatusRequest
+from orbit_net.proto.etcdserverpb.services import ClusterStub, KvStub, MaintenanceStub
 from orbit_net.proto.orbit.node import (
     ChangeGroupRequest,
     DrainRequest,
@@ -26,7 +26,7 @@ from orbit_net.proto.orbit.node import (
     ResolveTransactionRequest,
 )
 from orbit_net.proto.orbit.node.services import OperatorServiceStub
-from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
+from orbit_net.raft import KeyValueStore, ReplicatedKeyValue, UserCommand
 from orbit_net.security import ClusterSecurity
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionId, TransactionOperation
@@ -227,7 +227,7 @@ async def test_kv_reads_and_writes_the_values_of_the_program_on_a_follower(cli, 
     peers = peers_named("a", "b")
     async with group(peers, tmp_path, security=cli.security) as nodes:
         target, values = peers[follower_of(nodes)], ReplicatedKeyValue(nodes[0].raft)
-        await cli("kv put", target, "show/price", '{"stalls": 30}')
+        await cli("kv put", target, "show/price", '\ufeff{"stalls": 30}\r\n')
         assert await values.get("show/price") == {"stalls": 30}
         for key, value in {"show/name": "Médée", "show/end": None, "shows": 1}.items():
             await values.put(key, value)
@@ -245,11 +245,29 @@ async def test_kv_reads_and_writes_the_values_of_the_program_on_a_follower(cli, 
         assert [await values.get(key) for key in ("show/name", "shows")] == [None, 1]
 
 
+async def test_member_responds_to_the_health_check_of_etcdctl(tmp_path):
+    peers = peers_named("a")
+    async with group(peers, tmp_path), Channel(peers["a"]) as channel:
+        stub = MaintenanceStub(channel)
+        assert (await stub.alarm(AlarmRequest())).alarms == []
+        assert (await stub.status(StatusRequest())).db_size > 1
+
+
+async def test_command_takes_the_size_of_its_text_in_utf_8(tmp_path):
+    async with group(peers_named("a"), tmp_path) as [node]:
+        values, text = ReplicatedKeyValue(node.raft), "ж" * 400_000 + "\ud800"
+        await values.put("plain", text)
+        await node.raft.propose(UserCommand({"Put": {"key": "keyed", "value": text}}), idempotency_key="once")
+        assert [await values.get("plain"), await values.get("keyed")] == [text, text]
+
+
 async def test_kv_refuses_what_the_store_cannot_do_and_changes_nothing(plain, tmp_path, monkeypatch):
     monkeypatch.setattr("orbit_net._node.key_value_service._MAX_KEYS", 1)
     peers, store = peers_named("a"), KeyValueStore()
     refusals = {
         ("kv put", "k1", "hello"): "double quotes",
+        ("kv put", "k1", '{\n"a": 1,\n}'): "line ",
+        ("kv put", "k1", '"caf\udce9"'): "not UTF-8 at byte 4",
         ("kv put", "k1", "NaN"): "holds JSON",
         ("kv put", "", "2"): "key is not provided",
         ("kv put --lease 1f", "k1", "2"): "cannot apply lease",

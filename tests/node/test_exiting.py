@@ -112,7 +112,8 @@ async def test_open_call_finishes_unless_the_block_has_raised(fails):
     assert set(results) == ({"cut", "raised"} if fails else {1})
 
 
-async def test_error_at_the_start_is_raised_and_a_requested_stop_ends_no_process(tmp_path):
+async def test_error_at_the_start_is_raised_and_a_requested_stop_ends_no_process(tmp_path, monkeypatch):
+    monkeypatch.setattr("orbit_net._node.predecessor._WAIT", 0.01)
     async with exit_on_failure(member("a", peers_named("a"), tmp_path)) as node:
         with pytest.raises(StorageError, match="in use"):
             await exit_on_failure(member("a", peers_named("a"), tmp_path)).open()

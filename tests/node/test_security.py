@@ -5,7 +5,7 @@ import json
 import pytest
 
 from orbit_net.actors import connect
-from orbit_net.channelz import ChannelzService
+from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, OrbitError, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
@@ -141,8 +141,8 @@ async def test_own_service_is_refused_if_nothing_would_authenticate_its_clients(
     peers = peers_named("a")
     node = EmbeddedNode("a", peers, security=secret(**options))
     with pytest.raises(ConfigurationError, match="public=True"):
-        node.server.add_service(ChannelzService())
-    node.server.add_service(ChannelzService(), public=True)
+        node.server.add_service(Channelz(ChannelzRegistry()))
+    node.server.add_service(Channelz(ChannelzRegistry()), public=True)
     async with node, Channel(peers["a"]) as channel:
         assert (await ChannelzStub(channel).get_servers(GetServersRequest())).end
 
@@ -151,7 +151,7 @@ async def test_own_service_is_refused_if_nothing_would_authenticate_its_clients(
 async def test_only_a_public_service_skips_authenticate(public):
     peers = peers_named("a")
     node = EmbeddedNode("a", peers, security=secret(), authenticate=BearerAuthentication(verify))
-    node.server.add_service(ChannelzService(), public=public)
+    node.server.add_service(Channelz(ChannelzRegistry()), public=public)
     async with node, Channel(peers["a"]) as channel:
         call = ChannelzStub(channel).get_servers(GetServersRequest())
         assert (await call).end if public else await status_of(call) is Status.UNAUTHENTICATED
