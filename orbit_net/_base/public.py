@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import MISSING, fields
 from enum import Enum
-from typing import TYPE_CHECKING, ForwardRef, TypeVar
+from typing import TYPE_CHECKING, Any, ForwardRef, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,11 +30,22 @@ def set_module(module: str) -> Callable[[Class], Class]:
             if isinstance(text, str) and text not in _BUILTIN:
                 annotations[name] = ForwardRef(text, is_argument=False, module=cls.__module__, is_class=True)
         cls.__module__ = module
+        if getattr(vars(cls).get("__setstate__"), "__module__", None) == "dataclasses":
+            cls.__setstate__ = _set_state  # type: ignore[attr-defined]
         if "__firstlineno__" in vars(cls):  # Python 3.13.0 would show that line of the public module as the source
             delattr(cls, "__firstlineno__")
         return cls
 
     return decorate
+
+
+def _set_state(self: Any, state: list[Any]) -> None:
+    """Unpickle a frozen dataclass with slots. The fields that were added since the pickle get their defaults."""
+    for position, field in enumerate(fields(self)):
+        if position < len(state):
+            object.__setattr__(self, field.name, state[position])
+        elif field.default is not MISSING:
+            object.__setattr__(self, field.name, field.default)
 
 
 def is_value(cls: type) -> bool:

@@ -230,7 +230,7 @@ async def test_unwritten_actor_can_be_read_as_soon_as_the_resolver_lists_its_hos
     node = TransactionNode(NodeId("participant"), resolver, directory=folder)
     node.register("Account", Balance())
     async with node:
-        with pytest.raises(TransactionRefused, match="places 'Account' on no node"):
+        with pytest.raises(TransactionRefused, match="lists no host of 'Account'"):
             node.state(account("new"))
         resolver.add(NodeInfo(node.node_id, "127.0.0.1", 1, NodeCapabilities(("Account",))))
         assert node.state(account("new")) == 100

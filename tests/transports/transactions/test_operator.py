@@ -9,6 +9,7 @@ from orbit_net.errors import ConfigurationError, StorageError, TransactionError,
 from orbit_net.transactions import DiskLog, MemoryLog, MemoryVoteLog, ParticipantConfig, StateKind, TransactionNode
 from support.by_hand import APP, CHECKING, LEDGER, SAVINGS, Ledger, Resolver, actor, run_transaction, running
 from support.mutation import Bug
+from support.settle import elsewhere
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
@@ -149,7 +150,7 @@ async def test_order_that_outlasts_the_participants_history_commits_at_its_secon
             attempts.append(transaction)
             await transaction.add_operation(CHECKING, "add", -30)
             if len(attempts) == 1:
-                await run_transaction(app, {actor("b", f"saver-{n}"): 1 for n in range(5)})
+                await elsewhere(lambda: run_transaction(app, {actor("b", f"saver-{n}"): 1 for n in range(5)}))
 
         await app.coordinator.transact(work)
         assert (len(attempts), world.balance(CHECKING)) == (2, 70)
