@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 @pytest.mark.gate
 def test_group_is_strictly_serializable_under_simulated_faults():
-    totals = count(simulate(4))
+    totals = count(simulate(49))
     assert all(totals.values()), totals
 
 
@@ -30,7 +30,8 @@ def simulate_hosted(seed):
         for delay in (0.0, 0.2, 0.201, 0.5):
             cluster.world.after(delay, cluster.clients.start_hosted_request, cluster.members["a"], ["Till/0", "Till/1"])
 
-    with Cluster(seed, replace(Variant.of(seed), hosts={"Till": "a"}, pace=0.6, every=4.0, ambush=0.03)) as cluster:
+    variant = replace(Variant.of(seed), hosts={"Till": "a"}, pace=0.6, every=4.0, ambush=0.03, themes=())
+    with Cluster(seed, variant) as cluster:
         cluster.clients._limit = lambda: None  # a vote timeout would select two phases
         start_request, cluster.clients.start_request = cluster.clients.start_request, start_requests
         cluster.run(60)

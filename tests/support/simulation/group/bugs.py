@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+from orbit_net._transports.common.repetition import FunctionRun
+from orbit_net._transports.raft.applying.applier import Applier
+from orbit_net._transports.raft.core.log import RaftLog
+from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
 from orbit_net._transports.raft.snapshots import reader
+from orbit_net._transports.raft.system import evaluator
+from orbit_net._transports.raft.system.clock import KeyClock
 from orbit_net._transports.raft.system.evaluator import Evaluator
+from orbit_net._transports.raft.system.receipts import Receipts
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system_client import SystemClient
-from orbit_net._transports.transactions.replicated import execution
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.core import behaviours, read
+from orbit_net._transports.transactions.replicated import attempts, execution
 from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
 from orbit_net._transports.transactions.replicated.attempts import GroupAttempts
 from orbit_net._transports.transactions.replicated.engine import GroupEngine
@@ -25,12 +34,12 @@ _EARLY_REFUSAL = """node = self._node
 
 BUGS = {
     # --- the leader
-    "the overlay is kept across terms": Bug(Evaluator, "_trim_overlay", "if term != self._term:", "if False:", seed=3),
+    "the overlay is kept across terms": Bug(Evaluator, "_trim_overlay", "if term != self._term:", "if False:", seed=2),
     "a request is evaluated before earlier terms are applied": Bug(
-        Evaluator, "append", "if applied < core.tracker.start:", "if False:"
+        Evaluator, "append", "if applied < core.tracker.start:", "if False:", seed=13
     ),
     "a refusal is reported from uncommitted state": Bug(
-        SystemClient, "submit", "outcome: Outcome =", _EARLY_REFUSAL, seed=3
+        SystemClient, "submit", "outcome: Outcome =", _EARLY_REFUSAL, seed=4
     ),
     "the overlay has no rows": Bug(Evaluator, "_read", "self._rows.get(row)", "None"),
     "a read is not validated": Bug(Executor, "_commit", "(True, False) if has_reads else (False,)", "(False,)"),
@@ -39,26 +48,62 @@ BUGS = {
     "the overlay has no receipts": Bug(
         Evaluator, "_answer_for_key", "stored or self._receipts.get(key.name)", "stored"
     ),
-    "a command in flight is applied again": Bug(SystemState, "_admit", "if may_be_used and", "if False and"),
+    "a command in flight is applied again": Bug(SystemState, "_admit", "if may_be_used and", "if False and", seed=4),
     "a refusal is reported although the key has committed meanwhile": Bug(
-        GroupAttempts, "_look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=5
+        GroupAttempts, "_look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=10
+    ),
+    "a function's key answers any request": Bug(attempts, "_digest_of", "SORTED_JSON.encode(request)", "''", seed=3),
+    "a function proposes without a key": Bug(FunctionRun, "__enter__", "self.is_over = False", "self.is_over = True"),
+    # --- the time of keys
+    "a key holds for ten minutes": Bug(evaluator, "_stamp", "now + key.ttl", "now + min(key.ttl, 600_000)"),
+    "a key with its own time is evicted": Bug(Receipts, "add", "expires % 1 != 0", "True"),
+    "keys expire by the leader's wall clock": Bug(
+        Evaluator, "_key_time", "self._clock.now(core.term, row)", "wall", seed=4
+    ),
+    "a new leader follows the latest clock": Bug(KeyClock, "estimate", "min(self._walls", "max(self._walls"),
+    "a start makes up for a clock that was behind": Bug(KeyClock, "estimate", " - lag", "", seed=9),
+    "no key expires while the group is stopped": Bug(
+        KeyClock, "estimate", "min(self._walls.values()) - lag", "-1e15", seed=3
+    ),
+    "a transaction is resent after its key has expired": Bug(
+        GroupAttempts, "_resending", "self._key.in_doubt(started)", "self._key", seed=5
     ),
     # --- mixed transactions
     "a commit ignores the coordinator's epoch": Bug(
-        Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False", seed=14
+        Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False", seed=97
     ),
     "a recorded commit is resolved as aborted": Bug(
-        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=27
+        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=5
     ),
     "only the coordinator reports an outcome": Bug(
         GroupEngine,
         "state_in_group",
         "if known is not None and",
         "if identity.coordinator != self.node_id or known is not None and",
-        seed=4,
+        seed=20,
     ),
     # --- reads
     "a member reads without a read index": Bug(
         ReplicatedActors, "catch_up", "await self.group.read_index(timeout)", "pass", seed=2
+    ),
+    "the reads of a function that raises are not validated": Bug(
+        CoordinatorEngine, "_check_reads_of_failed", "if reads.is_one_instant:", "if True:"
+    ),
+    "an unwritten actor is validated by the leader's initial state": Bug(
+        read, "_is_of_unwritten", "return ", "return False and ", seed=3
+    ),
+    "a first write starts from the leader's initial state": Bug(
+        Executor, "_apply", "initial_state_in(operations)", "None", seed=4
+    ),
+    "two first writes do not conflict": Bug(behaviours, "check_unchanged", "if is_unwritten and", "if"),
+    # --- replicas
+    "a start forgets the outcomes of earlier runs": Bug(
+        OutcomeHistory, "load", "self.applied = record.applied", "return", seed=3
+    ),
+    "a replay applies a command that has failed": Bug(
+        Applier, "_apply", "if self._history.is_binding(entry.index):", "if False:", seed=9
+    ),
+    "an empty node starts from its constructor's state": Bug(
+        RaftLog, "first_snapshot", "if self.initial_state is None or", "if True or", seed=3
     ),
 }

@@ -20,17 +20,31 @@ from orbit_net.model import AddressableReference
 from orbit_net.raft import UserCommand
 from support.simulation.group.history import Call, Change, Request
 from support.simulation.group.program import JOURNAL, REFUSAL
+from support.simulation.group.tallies import Tallies
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Clients", "reference"]
 
-_NEVER = ("did not return its state", "already used for another request")
-"""Errors that no fault excuses."""
+_NEVER = "did not return its state"
+"""An error that no fault excuses."""
+_REUSED = "already used for another request"
+_TALLIES = 0.2
+"""The share of the requests that count on a tally."""
+
+
+class _Declined(Exception):
+    """What a function raises, with the states that it has read."""
 
 
 def reference(name):
     """Return the actor of a name such as ``Account/0``."""
     return AddressableReference.of(*name.split("/"))
+
+
+def _outcome_of(error):
+    if getattr(error, "refusal", None) == REFUSAL:
+        return "refused"
+    return "reused" if _REUSED in str(error) else "aborted"
 
 
 class Clients:
@@ -45,7 +59,9 @@ class Clients:
         self.started = 0
         self._keyed = []
         self._running = {}
-        self._kinds = (*[self._transfer] * 4, self._function, self._function, self._close, self._read, self._propose)
+        self.tallies = Tallies(cluster, self)
+        functions = (self._function, self._function, self._close, self._decline)
+        self._kinds = (*[self._transfer] * 4, *functions, self._read, self._propose)
 
     @property
     def unfinished(self):
@@ -56,6 +72,9 @@ class Clients:
         """Start a new request."""
         self.started += 1
         name, kind = f"r{next(self._numbers)}", self._random.choice(self._kinds)
+        if self._random.random() < _TALLIES:
+            self.tallies.start_request(name)
+            return
         has_key = kind != self._read and self._random.random() < 0.5
         request = Request(name, name if has_key else None)
         member = self._random.choice(self._cluster.voters)
@@ -68,11 +87,19 @@ class Clients:
             names[0] = next(name for name in self._cluster.replicated if name not in names)
         work = kind(request, names)
         self._history.requests.append(request)
-        self._start(request, work, member)
+        self.start_call(request, work, member)
         if has_key:
             self._keyed.append((request, work))
             for _ in range(self._random.randrange(3)):
-                self._world.after(self._random.choice([0, 0.005, 0.3, 3.0]), self._start, request, work)
+                self._world.after(self._random.choice([0, 0.005, 0.3, 3.0]), self.start_call, request, work)
+            if kind in (self._transfer, self._function) and self._random.random() < 0.1:
+                self._start_rival(request, names)
+
+    def _start_rival(self, first, names):
+        """Use the key of a request for another one, at the same time or later."""
+        request = first.rival = Request(f"r{next(self._numbers)}", first.key, rival=first)
+        self._history.requests.append(request)
+        self._world.after(self._random.choice([0, 1.0]), self.start_call, request, self._function(request, names))
 
     def start_hosted_request(self, host, names):
         """Start a transfer between two accounts on their own host, or a read of them on a voter."""
@@ -80,22 +107,23 @@ class Clients:
         self._history.requests.append(request)
         if self._random.random() < 0.3:
             readers = [each for each in self._cluster.voters if each.keeps_disk]  # it may need their own log
-            self._start(request, self._read(request, names), self._random.choice(readers))
+            self.start_call(request, self._read(request, names), self._random.choice(readers))
         else:
-            self._start(request, self._transfer(request, [*self._random.sample(names, 2), None]), host)
+            self.start_call(request, self._transfer(request, [*self._random.sample(names, 2), None]), host)
 
     def start_hasty_transfer(self, member):
         """Start a transfer of one entry, whose caller is cancelled before another leader could get it."""
         request = Request(f"r{next(self._numbers)}", None)
         self._history.requests.append(request)
-        self._start(request, self._transfer(request, self._random.sample(self._cluster.replicated, 3)), member, 0.2)
+        self.start_call(request, self._transfer(request, self._random.sample(self._cluster.replicated, 3)), member, 0.2)
 
     def repeat_keys(self):
         """Repeat each request that has a key."""
         for number, (request, work) in enumerate(self._keyed):
-            self._world.after(0.01 * number, self._start, request, work)
+            self._world.after(0.01 * number, self.start_call, request, work)
 
-    def _start(self, request, work, member=None, patience=None):
+    def start_call(self, request, work, member=None, patience=None):
+        """Run ``work(node, call)`` on a voter, unless that is down."""
         member = member or self._random.choice(self._cluster.voters)
         if member.is_open and not self._cluster.is_closed:
             call = Call(f"{request.name}.{len(request.calls)} on {member.name}", self._world.now)
@@ -112,8 +140,8 @@ class Clients:
         except (TransactionInDoubt, OutcomeUnknown) as error:
             why = error
         except (TransactionAborted, TransactionRefused, NotLeader, ProposalDropped) as error:
-            call.outcome, why = "refused" if getattr(error, "refusal", None) == REFUSAL else "aborted", error
-            if any(text in str(error) for text in _NEVER):
+            call.outcome, why = _outcome_of(error), error
+            if _NEVER in str(error):
                 raise InvariantViolation(f"{call} has failed with {error!r}") from error
         except OrbitError as error:
             if member.node is node and not member.host.disk.failures:
@@ -128,6 +156,9 @@ class Clients:
             "within": self._random.choice([0.5, 5.0]),
             "vote_timeout": self._limit(),
         }
+
+    def _function_options(self, request):
+        return self._options(request) | ({} if request.key is None else {"request": request.name})
 
     def _limit(self):
         return self._random.choice([0.3, 2.0, None])
@@ -173,8 +204,26 @@ class Clients:
             return token
 
         return lambda node, call: node.transactions.coordinator.transact(
-            partial(attempt, call), **self._options(request)
+            partial(attempt, call), **self._function_options(request)
         )
+
+    def _decline(self, request, names):
+        """Read accounts one after the other, and raise. The caller acts on what the last attempt has read."""
+
+        async def attempt(transaction):
+            reads = {}
+            for name in names:
+                reads[name] = await transaction.read(reference(name))
+                await anyio.sleep(self._random.choice([0, 0.05]))
+            raise _Declined(reads)
+
+        async def work(node, call):
+            try:
+                await node.transactions.coordinator.transact(attempt, **self._function_options(request))
+            except _Declined as declined:
+                [call.reads] = declined.args
+
+        return work
 
     def _read(self, request, names):
         async def work(node, call):

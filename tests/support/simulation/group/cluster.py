@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from random import Random
 from unittest import mock
 
-from orbit_net._transports.raft.member.duties import CONFIG
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net.errors import OrbitError
 from orbit_net.raft import HeartBeat
+from support.simulation.group import probes
 from support.simulation.group.clients import Clients, reference
 from support.simulation.group.faults import GroupFaults
 from support.simulation.group.history import History
 from support.simulation.group.machines import on_simulated_machines
 from support.simulation.group.member import Member
 from support.simulation.group.program import INITIAL, JOURNAL
+from support.simulation.group.replacement import Replacements
+from support.simulation.group.tallies import tally
+from support.simulation.group.wrong_clock import WrongClock
 from support.simulation.network import Conditions
 from support.simulation.violation import InvariantViolation
 from support.simulation.world import World
@@ -25,13 +29,18 @@ __all__ = ["Cluster", "Variant"]
 
 _RECOVERY = 120.0
 """Seconds without faults for each step of the end. A participant in doubt queries at least every 30 s."""
+_RECORDED = 1.5
+"""Seconds within which a node without faults has stored how far it has applied its log."""
+_THEMES = ((), ("clocks",), ("members",), ("editions",), ("clocks", "members", "editions"))
+"""The seeds take these in turn, so that any five in a row have all."""
 
 
 @dataclass(frozen=True)
 class Variant:
     """The shape of a run. ``every`` is the mean time between faults, and ``pace`` that between bursts of requests.
 
-    ``ambush`` is the probability of a fault just after an ``apply``.
+    ``ambush`` is the probability of a fault just after an ``apply``. ``themes`` adds steps of a wall clock, changes of
+    members, or restarts with new editions of the program.
     """
 
     voters: str
@@ -41,19 +50,23 @@ class Variant:
     pace: float
     ambush: float
     network: Conditions
+    themes: tuple
 
     @classmethod
     def of(cls, seed):
         """Draw the variant of a seed."""
-        choose = Random(seed).choice
+        choose, themes = Random(seed).choice, _THEMES[seed % len(_THEMES)]
+        # Only a log that is not compacted is replayed, and sent to an empty node.
+        thresholds = [20, 10_000, 10_000] if "editions" in themes else [6, 20, 10_000]
         return cls(
             voters=choose(["abc", "abc", "abc", "abcde"]),
             hosts=choose([{}, {"Till": "a"}, {"Till": "h"}, {"Till": "a", "Safe": "h"}]),
-            snapshot_threshold=choose([6, 20, 10_000]),
+            snapshot_threshold=choose(thresholds),
             every=choose([1.0, 2.0, 4.0]),
             pace=choose([0.1, 0.25]),
             ambush=choose([0.0, 0.01, 0.03]),
             network=choose([Conditions(spread=0.002), Conditions(spread=0.02), Conditions(loss=0.005, spread=0.005)]),
+            themes=themes,
         )
 
     @property
@@ -68,7 +81,14 @@ class Cluster:
         self.variant = variant or Variant.of(seed)
         self.world = World(seed)
         self.history = History()
-        self.members = {name: Member(self, name) for name in self.variant.names}
+        self.members = {name: Member(self, name, is_voter=name in self.variant.voters) for name in self.variant.names}
+        self.dropped = set()
+        """The names of the members that the group has removed for good."""
+        self.edition = 0
+        """The latest edition of the program."""
+        self.rollbacks = 0
+        self.wrong_clock = WrongClock(self.world)
+        self.replacements = Replacements(self)
         self.voters = [each for each in self.members.values() if each.is_voter]
         self.replicated = [f"Account/{number}" for number in range(4)]
         self.accounts = self.replicated + [f"{each}/{number}" for each in self.variant.hosts for number in range(2)]
@@ -76,6 +96,8 @@ class Cluster:
         self.faults = None
         self.is_closed = False
         """Set once no further call may start."""
+        self.is_stopped = False
+        """Set while no node may start."""
         self._stack = ExitStack()
 
     def __enter__(self):
@@ -93,10 +115,6 @@ class Cluster:
                 self.faults.strand(self.world.current)
             return submit(client, request, key, timeout)
 
-        # Fewer ticks and heartbeats leave more of the CPU time to transactions.
-        timers = {"election_timeout": (0.5, 1.0), "heartbeat_interval": 0.15, "tick": 0.05}
-        config = replace(CONFIG, snapshot_threshold=self.variant.snapshot_threshold, **timers)
-        self._stack.enter_context(mock.patch("orbit_net._node.group.CONFIG", config))
         self._stack.enter_context(mock.patch.object(SystemState, "_write", observed_write))
         self._stack.enter_context(mock.patch.object(SystemClient, "submit", ambushed_submit))
         self._stack.enter_context(on_simulated_machines(self.world))
@@ -111,13 +129,30 @@ class Cluster:
         if self.faults is not None:
             self.faults.ambush(member.host)
 
+    def add_member(self):
+        """Start a node with a new name and an empty disk, which is to become a voter."""
+        member = Member(self, f"n{len(self.members)}", is_voter=True)
+        member.edition = self.edition
+        self.members[member.name] = member
+        self.voters.append(member)
+        member.boot()
+        return member
+
+    def drop_member(self, member):
+        """Take a removed voter out of the arguments of later starts."""
+        member.is_gone = True
+        self.dropped.add(member.name)
+        self.voters.remove(member)
+
     def run(self, requests):
         """Start the nodes, make requests under faults, and check the history and the recovery."""
         world, random = self.world, self.world.random
         world.say(str(self.variant))
+        if "clocks" in self.variant.themes and random.random() < 0.5:
+            self.wrong_clock.start_behind(self.voters)
         for member in self.members.values():
             member.boot()
-        self._wait_for("the start", lambda: [name for name, each in self.members.items() if not each.is_whole])
+        self._wait_for_readiness()
         self._read_all()
         world.network.conditions = self.variant.network
         self.faults = GroupFaults(self)
@@ -130,12 +165,46 @@ class Cluster:
         if random.random() < 0.5:
             self._lose_coordinator()
         self.faults.end()
+        if random.random() < 0.5:
+            self.wrong_clock.correct()
         self._settle()
+        has_outage = bool({"clocks", "editions"}.intersection(self.variant.themes))
+        if has_outage:
+            self._stop_all()
         self.clients.repeat_keys()
         world.run(world.now + 0.01 * requests)
         self.is_closed = True
         self._settle()
-        self.history.check(self._read_all())
+        accounts, tallies, _ = self._read_all()
+        self.history.check(accounts)
+        self.clients.tallies.check(tallies)
+        self._on_each_voter(probes.first_write)
+        self._on_each_voter(probes.expiry)
+        if has_outage:
+            self._on_each_voter(probes.after_outage, are_clocks_right=not self.wrong_clock.steps)
+
+    def _stop_all(self):
+        """Stop all nodes for most of a day. A new edition may then raise on the commands that they have applied."""
+        self._wait_for_readiness()
+        succeeded = {each: frozenset(each.past.succeeded) for each in self.voters}
+        self._on_each_voter(probes.before_outage)
+        self.world.run(self.world.now + _RECORDED)
+        self.world.say("all nodes stop")
+        for member in self._survivors():
+            member.host.crash()
+        self.is_stopped = True
+        self.world.run(self.world.now + probes.OUTAGE)
+        self.is_stopped = False
+        if self.world.random.random() < 0.5:  # no running node sees this step
+            self.wrong_clock.run_ahead()
+        for member in self._survivors():
+            if "editions" in self.variant.themes and member.is_voter:
+                member.past.unreadable = succeeded[member]
+            member.boot()
+        self._wait_for_readiness()
+
+    def _wait_for_readiness(self):
+        self._wait_for("the start", lambda: [each.name for each in self._survivors() if not each.is_ready])
 
     def _lose_coordinator(self):
         """Let a voter die with its disk for good, in the middle of its commits."""
@@ -149,7 +218,8 @@ class Cluster:
 
     def _settle(self):
         def unfinished():
-            return [*self.clients.unfinished, *(left for each in self._survivors() for left in each.unfinished())]
+            on_nodes = [left for each in self._survivors() for left in each.unfinished()]
+            return [*self.clients.unfinished, *self.replacements.steps, *on_nodes]
 
         self._wait_for("the recovery", unfinished)
 
@@ -160,12 +230,15 @@ class Cluster:
                 raise InvariantViolation(f"{step} is unfinished after {_RECOVERY:g} s without faults: {left}")
             self.world.run(self.world.now + 0.1)
 
-    def _on_each_voter(self, task):
-        """Run ``task(member)`` in each voter's process, and return the results by name."""
+    def _on_each_voter(self, task, **options):
+        """Run ``task(member, **options)`` in each voter's process, and return the results by name."""
         results, voters = {}, [each for each in self._survivors() if each.is_voter]
 
         async def run(member):
-            results[member.name] = await task(member)
+            try:
+                results[member.name] = await task(member, **options)
+            except OrbitError as error:
+                raise InvariantViolation(f"{task.__name__} has failed on {member.name}: {error!r}") from error
 
         for member in voters:
             member.host.spawn(run, member)
@@ -173,7 +246,7 @@ class Cluster:
         return results
 
     def _read_all(self):
-        """Return the states of all accounts and of the journal, on which all voters must agree."""
+        """Return the accounts with the journal, the tallies and the origin. All voters must agree on them."""
 
         async def flush(member):  # no request of a cancelled caller commits after a later one of its node
             await member.node.wait_ready()
@@ -184,8 +257,13 @@ class Cluster:
             states = {}
             for name in self.accounts:  # singly, so that a replicated one is read from this member's replica
                 [states[name]] = (await coordinator.snapshot([reference(name)], within=_RECOVERY)).values()
+            actors = [tally(name) for name in self.clients.tallies.names]
+            counted = await coordinator.snapshot(actors, within=_RECOVERY) if actors else {}
             await member.node.raft.read_index()
-            return states | {JOURNAL: [INITIAL[0], list(member.journal.tokens)]}
+            journal = member.journal
+            tallies = {str(actor.key): state for actor, state in counted.items() if state["count"]}
+            tallies |= {name: {"count": count} for name, count in journal.counts.items()}
+            return states | {JOURNAL: [INITIAL[0], list(journal.tokens)]}, tallies, journal.origin
 
         now = self.world.now
         self._on_each_voter(flush)

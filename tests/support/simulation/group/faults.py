@@ -1,6 +1,8 @@
-"""The faults of a simulated group: the generic ones, lost disks, and faults that aim at a leader or a commit."""
+"""The faults of a simulated group: the generic ones, lost disks, new code, and those that aim at a leader or commit."""
 
 from __future__ import annotations
+
+from functools import partial
 
 from support.simulation.faults import Faults
 
@@ -8,6 +10,8 @@ __all__ = ["GroupFaults"]
 
 _STRANDED = 9.0
 """Seconds after which a participant has queried its coordinator in vain, and then another member."""
+_THEMED = 4.0
+"""Mean seconds between two faults of a variant's theme."""
 
 
 class GroupFaults(Faults):
@@ -19,7 +23,8 @@ class GroupFaults(Faults):
         self.lost_disks = 0
         self.quiet_until = 0.0
         """Until then the clients start no request."""
-        # A step of a year would end the time for which a key holds.
+        themed = {"clocks": self.step_wall, "members": cluster.replacements.start, "editions": self.deploy}
+        # The generic fault would step the clocks of several machines.
         generic = [kind for kind in self.kinds if kind != self.step_wall]
         self.kinds = (
             *generic,
@@ -31,21 +36,56 @@ class GroupFaults(Faults):
             self.hand_over,
             self.reinstate,
         )
+        for theme in cluster.variant.themes:
+            self._repeat(themed[theme])
+
+    def _repeat(self, kind):
+        """Inject a fault now and then, beside the others."""
+
+        def strike():
+            if not self._over:
+                kind()
+                self._repeat(kind)
+
+        self.world.after(self._random.expovariate(1 / _THEMED), strike)
 
     def _leaders(self):
         return [each for each in self._cluster.voters if each.is_open and each.node.raft.is_leader()]
 
-    def lose_disk(self, *, is_final=False):
+    def lose_disk(self, member=None, *, is_final=False):
         """Destroy the disk of a voter that hosts nothing, unless a majority might then lack an entry."""
         voters = self._cluster.voters
-        member = self._random.choice([each for each in voters if not each.keeps_disk])
+        member = member or self._random.choice([each for each in voters if not each.keeps_disk])
         if sum(each is member or not each.is_whole for each in voters) > len(voters) // 2:
+            return
+        if self._cluster.replacements.steps:  # the majority is changing
             return
         self.world.say(f"{member.name} loses its disk{' for good' * is_final}")
         self.crash(member.host)
-        member.host.disk.wipe()
-        member.is_whole, member.is_gone = False, is_final
+        member.wipe()
+        member.is_gone = is_final
         self.lost_disks += 1
+
+    def step_wall(self):
+        """Step the wall clock of the run's one wrong machine, and perhaps make that the leader or restart it."""
+        clock = self._cluster.wrong_clock
+        clock.step([*self._leaders(), self._random.choice(self._cluster.voters)])
+        member = clock.member
+        if self._random.random() < 0.3:
+            self.kill(member.host)
+        if self._random.random() < 0.5:
+            self.world.after(self._random.uniform(0, 3), self.strike, partial(self.hand_over, member.name))
+
+    def deploy(self):
+        """Restart a voter with a new edition of the program, and perhaps on a new disk."""
+        member = self._random.choice(self._cluster.voters)
+        self._cluster.edition += 1
+        member.edition = self._cluster.edition
+        self.world.say(f"{member.name} gets edition {member.edition}")
+        if self._random.random() < 0.3 and not member.keeps_disk:
+            self.lose_disk(member)
+        else:
+            self.kill(member.host)
 
     def reset(self, host=None):
         """Reset the connections of a host."""
@@ -87,6 +127,11 @@ class GroupFaults(Faults):
             self.world.say(f"{host.name} is paused before its decision")
             host.pause(_STRANDED)
             self.quiet_until = self.world.now + _STRANDED - 2
+
+    def hide_outcome(self, host):
+        """Now and then, cut a caller off just after it has sent its request, so that it cannot learn the outcome."""
+        if self._random.random() < 0.2:
+            self.world.after(self._random.uniform(0, 0.004), self.strike, partial(self.isolate, host, 1.5))
 
     def ambush(self, host):
         """Now and then, strike ``host`` or another one within the next steps of the commit that it works on."""

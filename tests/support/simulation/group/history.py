@@ -15,15 +15,18 @@ from itertools import pairwise
 from math import inf
 from typing import Any
 
+from orbit_net._transports.transactions.replicated.rows import state_row
 from support.simulation.group.program import INITIAL, JOURNAL
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Call", "Change", "History", "Request"]
 
+_ACCOUNT_ROWS = state_row("Account", "")
+
 
 @dataclass(eq=False)
 class Call:
-    """One call of a request. ``outcome`` is done, refused, aborted or unknown."""
+    """One call of a request. ``outcome`` is done, refused, reused, aborted or unknown."""
 
     name: str
     start: float
@@ -45,6 +48,8 @@ class Request:
     name: str
     key: str | None
     calls: list = field(default_factory=list)
+    rival: Request | None = None
+    """Another request with the same key."""
 
     @property
     def start(self):
@@ -101,7 +106,7 @@ class History:
     def _replicated_orders(self, final):
         orders = {name: [] for name in final if _is_replicated(name)}
         for _, writes in sorted(self._entries.items()):
-            states = {row.split("/", 2)[2]: text for row, text in writes.items() if row.startswith("state/")}
+            states = {row.split("/", 2)[2]: text for row, text in writes.items() if row.startswith(_ACCOUNT_ROWS)}
             for name in states:  # a removal always comes with a deposit, which has the token
                 orders[name].append(json.loads(next(filter(None, states.values())))[1][-1])
         return orders
@@ -120,6 +125,11 @@ class History:
 
     def _check_outcomes(self, request, journal):
         token = self.committed.get(request)
+        if request.rival in self.committed:
+            if token is not None:
+                raise InvariantViolation(f"{request} and {request.rival} have both committed, with one key")
+        elif any(call.outcome == "reused" for call in request.calls):
+            raise InvariantViolation(f"{request} was refused for its key, which no other request has used")
         done = [call for call in request.calls if call.outcome == "done" and not call.reads]
         if token is None:
             if done:

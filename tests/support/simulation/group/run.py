@@ -9,7 +9,7 @@ from support.simulation.runs import annotate_failure, command, run_seeds
 
 __all__ = ["count", "main", "run", "simulate"]
 
-REQUESTS = 150
+REQUESTS = 120
 """Requests of one run, which is one seed."""
 
 
@@ -28,6 +28,11 @@ def count(cluster):
         "committed": len(cluster.history.committed),
         "lives": sum(host.lives for host in cluster.world.hosts.values()),
         "disks": cluster.faults.lost_disks,
+        "tallies": len(cluster.clients.tallies.names),
+        "steps": cluster.wrong_clock.steps,
+        "changes": cluster.replacements.changes,
+        "editions": cluster.edition,
+        "rollbacks": cluster.rollbacks,
     }
 
 
@@ -35,7 +40,9 @@ def run(seed, runs, say=print):
     """Run ``runs`` seeds starting at ``seed``; return whether all passed."""
     summary = (
         "{committed:,} commits; {done:,} calls done, {refused:,} refused, {aborted:,} aborted, {unknown:,} unknown; "
-        "{lives:,} node starts, {disks:,} lost disks; strictly serializable, each key once, no lock left"
+        "{lives:,} node starts, {disks:,} lost disks, {steps:,} clock steps, {changes:,} member changes, "
+        "{editions:,} editions, {rollbacks:,} rollbacks; {tallies:,} tallies; "
+        "strictly serializable, each key once, no lock left"
     )
     return run_seeds(simulate, count, summary, seed, runs, say)
 
