@@ -44,6 +44,7 @@ from orbit_net._transports.streams.handshake import DRAINED, INTRODUCES
 from orbit_net._transports.streams.invocation_report import InvocationReport
 from orbit_net._transports.streams.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._transports.streams.session import Session
+from orbit_net._transports.streams.wire_message import DecodedMessage
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import (
     Failure,
@@ -253,7 +254,11 @@ class OrbitConnectionService(ConnectionServiceBase):
                 check_needs_no_state(invocation)
             if invocation.wrapped:
                 invocation = unwrapped(invocation)
-            value: object = self._invoke(InvocationConverter.to_proto(invocation))
+            if type(message) is DecodedMessage:
+                request = message.request_with(invocation.arguments)
+            else:
+                request = InvocationConverter.to_proto(invocation)
+            value: object = self._invoke(request)
             if type(value) is CoroutineType or isawaitable(value):  # hot path: the first test saves a call
                 value = await value
             if not isinstance(value, str):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from copy import copy, deepcopy
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._rpc.codec.codec import decode_steps
 from orbit_net._transports.streams.fast_codec import read_short, written_short
 from orbit_net.codec import Codec
-from orbit_net.model import Failure, Message, MessageConverter
+from orbit_net.model import Failure, Invocation, Message, MessageConverter
 from orbit_net.proto.orbit.shared import MessageProto
 
 if TYPE_CHECKING:
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.codec.steps import Steps
     from orbit_net.client import ClientStream
     from orbit_net.model import Content, NodeId, Target
+    from orbit_net.proto.orbit.shared import InvocationRequestProto
     from orbit_net.server import ServerStream
 
 
@@ -113,9 +115,49 @@ class WireMessage:
         return f"<WireMessage {self.message_id} of {self.source} to {self.target}: {self.content}>"
 
 
+class DecodedMessage(WireMessage):
+    """A received message that keeps its protobuf form, which may have fields that the model lacks.
+
+    The fast codec rejects such fields, so a message that it has read can be rebuilt from the model instead.
+    """
+
+    __slots__ = ("_proto",)
+
+    _proto: MessageProto
+
+    @classmethod
+    def from_proto(cls, proto: MessageProto) -> Self:
+        """Convert a protobuf message, and keep it. Raises :class:`DecodeError` if it is invalid."""
+        message = super().from_proto(proto)
+        message._keep(proto)  # noqa: SLF001 - an object of this class
+        return message
+
+    def _keep(self, proto: MessageProto) -> None:
+        self._proto = proto
+        if isinstance(self.content, Invocation):
+            # The memory quota counts only the pairs that the model has accepted.
+            self._request().context = dict(self.content.context)
+
+    def _request(self) -> InvocationRequestProto:
+        content = self._proto.content
+        assert content is not None
+        assert content.invocation_request is not None
+        return content.invocation_request
+
+    def request_with(self, arguments: str) -> InvocationRequestProto:
+        """Return the message's invocation as it has arrived, except for its ``arguments``."""
+        request = copy(self._request())
+        request.arguments = arguments
+        return request
+
+    def to_proto(self) -> MessageProto:
+        """Return a copy of the message that has arrived."""
+        return deepcopy(self._proto)
+
+
 def opened(message: WireMessage | MessageProto) -> WireMessage:
     """Return a received message as a :class:`WireMessage`. Raises :class:`DecodeError` if it is invalid."""
-    return message if isinstance(message, WireMessage) else WireMessage.from_proto(message)
+    return message if isinstance(message, WireMessage) else DecodedMessage.from_proto(message)
 
 
 def writer_for(stream: ClientStream[Any, Any] | ServerStream[Any, Any]) -> Callable[[WireMessage], Any]:

@@ -5,7 +5,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from orbit_net.actors import OrbitConnectionService
+from orbit_net.actors import OrbitConnectionService, current_message
 from orbit_net.client import Channel
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError, InvocationFailed, RpcError
@@ -98,6 +98,25 @@ async def test_invocation_response_echoes_the_message_id_and_attempt_count(serve
     assert answer.content.invocation_response.value == '{"a": 1}'
     assert (answer.message_id, answer.attempts, answer.source.key) == (42, 3, "n1")
     assert answer.target.unicast_target.target.key == "caller"
+
+
+@pytest.mark.parametrize("arguments", ["[1]", '[{"value":1,"type_name":"dynamic"}]'])
+async def test_fields_that_the_model_lacks_reach_the_callback(arguments):
+    added, seen = b"\x92\x03\x04acme", []  # field 50
+
+    async def invoke(request):
+        current_message().message_id = -1  # each call returns a copy
+        seen.extend((bytes(request), bytes(current_message())))
+        return request.arguments
+
+    message = invocation(1, arguments=arguments)
+    message.source = None  # as from Orbit-RS, whose arguments are unwrapped
+    message.content.invocation_request = InvocationRequestProto.parse(bytes(message.content.invocation_request) + added)
+    message = MessageProto.parse(bytes(message) + added)
+    async with ChannelFor([OrbitConnectionService(NodeId("n1"), invoke)]) as channel:
+        [answer] = await answers(ConnectionServiceStub(channel), message)
+    assert answer.content.invocation_response.value == "[1]"
+    assert seen == [bytes(invocation(1, arguments="[1]").content.invocation_request) + added, bytes(message)]
 
 
 async def test_failed_invocation_response_carries_its_reason_and_platform(served):
