@@ -2,13 +2,16 @@
 
 A caller fetches its credential in its own context. The link later opens a stream with exactly that credential, in a
 task of its own, where the program's functions could return another user's. See :mod:`link_streams`.
+
+Any other interceptor runs once for a stream that many callers share. So the links of ``connect()`` run in an empty
+context, where such an interceptor cannot take the user of the task that has opened the client for everyone's.
 """
 
 from __future__ import annotations
 
-from contextvars import ContextVar
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from orbit_net._rpc.client.call_credentials import AuthContext, CallCredentials, auth_context, redirect_credentials
 from orbit_net._rpc.interceptors.bearer import BearerToken, redirect_token
@@ -23,6 +26,8 @@ if TYPE_CHECKING:
 
 Credential: TypeAlias = "tuple[Any, ...]"
 """The result of each of the program's functions for one caller. Empty if they have not been fetched."""
+
+Result = TypeVar("Result")
 
 _OPEN_STREAM: Final = "/orbit.shared.ConnectionService/OpenStream"
 
@@ -39,6 +44,7 @@ class CallerCredentials:
     Attributes:
         interceptors: Those for a link's channel. They add the credential in :data:`opening_with`.
         vary: Whether there is any such function. Otherwise all callers have the empty credential.
+        own_context: Further context variables for the functions, when they run for the link itself and for no caller.
     """
 
     def __init__(
@@ -46,6 +52,7 @@ class CallerCredentials:
     ) -> None:
         self._providers: list[Callable[[], Awaitable[Any]]] = []
         self.interceptors = list(interceptors)
+        self.own_context = Context()
         has_token = False
         for number, interceptor in enumerate(interceptors):
             if isinstance(interceptor, BearerToken) and not has_token:  # only the first adds its token
@@ -66,7 +73,9 @@ class CallerCredentials:
 
         async def replay() -> str:
             credential = opening_with.get(None)
-            return await provider() if credential is None else credential[position]  # None: the channel's own call
+            if credential is None:  # the channel's own call
+                return await self._for_link(provider)
+            return cast("str", credential[position])
 
         return replay
 
@@ -76,7 +85,7 @@ class CallerCredentials:
 
         async def replay(context: AuthContext) -> Any:
             if context.method != _OPEN_STREAM:  # the channel's own call
-                return await provider(context)
+                return await self._for_link(partial(provider, context))
             return opening_with.get()[positions[context]]
 
         return replay
@@ -87,3 +96,16 @@ class CallerCredentials:
         for provider in self._providers:
             credential += (await provider(),)
         return credential
+
+    async def fetch_own(self) -> Credential:
+        """Return the credential of the link itself, for requests without a caller. Raises :class:`RpcError`."""
+        return await self._for_link(self.fetch)
+
+    async def _for_link(self, function: Callable[[], Awaitable[Result]]) -> Result:
+        current = copy_context()
+        tokens = [variable.set(value) for variable, value in self.own_context.items() if variable not in current]
+        try:
+            return await function()
+        finally:
+            for token in tokens:
+                token.var.reset(token)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import count
 from random import Random
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
 
@@ -63,6 +63,11 @@ if TYPE_CHECKING:
     from orbit_net.security import ClusterSecurity
 
 _log = logging.getLogger("orbit_net.messaging")
+
+_SHARED_INTERCEPTORS: Final = (
+    "Interceptors run for a stream that callers share, without their context variables: "
+    "supply a caller's credentials with BearerToken(function) or CallCredentials(function)"
+)
 
 
 class Link(Openable):
@@ -297,7 +302,7 @@ class Link(Openable):
         The callers take turns, so that one whose credential is rejected does not keep the others from connecting.
         """
         waiting = list(dict.fromkeys(each.credential for each in self._in_flight.waiting() if each.credential))
-        return waiting[next(self._turns) % len(waiting)] if waiting else await self._credentials.fetch()
+        return waiting[next(self._turns) % len(waiting)] if waiting else await self._credentials.fetch_own()
 
     def _note_open(self) -> None:
         self._open = True
@@ -327,7 +332,7 @@ class Link(Openable):
         except OrbitError as error:
             return self._refused(error)
         except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything
-            return StreamEnd(contained(error, self._name, _log))
+            return StreamEnd(ConnectError(f"{contained(error, self._name, _log)}. {_SHARED_INTERCEPTORS}"))
 
     def _refused(self, error: OrbitError) -> StreamEnd:
         rejected = error if isinstance(error, RpcError) else None

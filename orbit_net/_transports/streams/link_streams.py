@@ -302,7 +302,7 @@ class LinkStreams:
     async def _give_own_credential(self, pending: PendingInvocation) -> None:
         """Give the link's current credential to an invocation without a caller here, such as a forwarded one."""
         try:
-            pending.credential = await self._credentials.fetch()
+            pending.credential = await self._credentials.fetch_own()
         except RpcError as error:
             self._in_flight.withdraw(pending.message.message_id)
             pending.undelivered(error)

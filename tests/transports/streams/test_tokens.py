@@ -92,6 +92,36 @@ async def test_users_of_a_client_that_was_opened_without_a_user_keep_their_ident
     assert not any(b"token-of" in message for message in site.messages)
 
 
+async def test_interceptor_cannot_send_the_token_of_the_user_who_opened_the_client():
+    async def add_token(call, proceed):
+        call.metadata["authorization"] = f"Bearer token-of-{user.get()}"
+        await proceed(call)
+
+    async with serving() as site:
+        user.set("ann")
+        async with connect(site.address, interceptors=[add_token], settings=LinkSettings(timeout=0.5)) as client:
+            with pytest.raises(OrbitTimeout, match=r"LookupError.*BearerToken\(function\)"):
+                await invoke_as("bob", client)
+    assert site.verified == []
+
+
+async def test_interceptor_may_send_a_fixed_token():
+    async def add_token(call, proceed):
+        call.metadata["authorization"] = "Bearer token-of-ann"
+        await proceed(call)
+
+    async with serving() as site, connect(site.address, interceptors=[add_token], settings=SETTINGS) as client:
+        assert await invoke_as("bob", client) == "ann"
+
+
+async def test_client_connects_before_its_first_call_with_the_token_of_its_opener():
+    async with serving() as site:
+        user.set("ann")
+        async with connect(site.address, **credentials()) as client:
+            await until(lambda: site.verified == ["token-of-ann"])
+            assert await invoke_as("bob", client) == "bob"
+
+
 async def test_blocking_client_sends_the_token_of_each_caller():
     def work(address):
         with sync.connect(address, **credentials()) as client:

@@ -12,6 +12,7 @@ is still starting therefore succeeds once that node has joined.
 
 from __future__ import annotations
 
+from contextvars import Context
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
@@ -92,8 +93,10 @@ class _GatewayInvoker(Invoker):
 
     def start(self) -> None:
         super().start()
+        self._credentials.own_context = self._tasks.context
         for link in self._gateways:
-            self._tasks.start_soon(link.run)
+            # The opener may be serving one user, whose variables the interceptors would apply to every caller.
+            Context().run(self._tasks.start_soon, link.run)
             self._tasks.start_soon(self._probe, link)
 
     def stop(self) -> None:
@@ -316,6 +319,7 @@ def connect(
         security: Instead of ``tls``, to prove the cluster's shared secret too.
         interceptors: Client interceptors for the streams to each node. The function of a ``BearerToken`` or of
             ``CallCredentials`` runs for each invocation, in its caller's context. Each credential gets its own stream.
+            Other interceptors run once for each stream, and see none of the program's context variables.
         settings: Timeouts and limits. ``LinkSettings.timeout`` is the default limit of an invocation.
 
     Example::
