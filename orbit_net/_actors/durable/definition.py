@@ -22,7 +22,7 @@ from orbit_net._base.strict_json import write_json
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from orbit_net._actors.durable.encoding.conversion import Visitor
     from orbit_net._actors.durable.encoding.leaves import Leaves
@@ -166,6 +166,8 @@ class ActorDefinition:
         self.version: int = actor_class.schema_version
         self.gaps: Sequence[GapCheck] = ()
         """A check for each field that a step must convert. They depend on the store, so set them on a copy."""
+        self.newer_fields: Mapping[str, Collection[str]] = {}
+        """The stored fields that newer code has added, by class. They depend on the store too."""
         self._methods: dict[str, MethodDefinition] = {}
         name = actor_class.__name__
         if type(self.version) is not int or self.version < 1:

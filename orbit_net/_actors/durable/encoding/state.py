@@ -18,6 +18,7 @@ saves nothing, and fails with an error that names the field:
 - A value or dictionary key that, once saved and read back, would not equal the original.
 - A dictionary key that is not a string, in a field annotated with ``Any``.
 - A value that the class's ``__post_init__`` rejects or changes.
+- A new object in place of one that has a field from newer code (see :mod:`.unknown_fields`).
 - An attribute that is not a field, such as ``paid = False`` without an annotation.
 
 Two kinds of attribute are allowed although they are not fields. One is a ``cached_property``. The other is an attribute
@@ -40,7 +41,7 @@ from __future__ import annotations
 import logging
 import re
 from enum import Enum, auto
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.durable.encoding import tags
 from orbit_net._actors.durable.encoding.assignments import Watch
@@ -50,6 +51,9 @@ from orbit_net._actors.durable.encoding.parts import parts_of
 from orbit_net._actors.durable.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.durable.encoding.values import Converters
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -77,11 +81,15 @@ _CONSTANT: Final = Defaults.CONSTANT
 
 
 class StoredState(NamedTuple):
-    """The JSON of a state in the current schema, and that of its tags or nothing."""
+    """The JSON of a state in the current schema, and that of its tags or nothing.
+
+    ``unknown`` names the unknown fields of a state that comes from a record, as ``Class.field``.
+    """
 
     text: str
     tags: str = ""
     defaults: Defaults = Defaults.NONE
+    unknown: frozenset[str] = frozenset()
 
 
 def stored_json(value: Any, *, may_be_deep: bool = True) -> str:
@@ -158,7 +166,7 @@ class StateCodec:
 
     def default(self) -> StoredState:
         """Return the state of an actor that has none stored."""
-        text, tree, _ = self._write_new(self._kind())
+        text, tree, *_ = self._write_new(self._kind())
         if not self._generates and (text != self._default.text or tree != self._default.tags):
             self._generates = True
             line = (
@@ -193,11 +201,13 @@ class StateCodec:
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()
         state = visiting(unknown, within, "state", self._decode, data)
-        for name in sorted(unknown.names()):
+        names = frozenset(unknown.names())
+        for name in sorted(names):
             if self._is_new(name):
                 text = "the stored state of %s has the unknown field %s, which is kept as it is"
                 _log.warning(text, self._actor_name, name)
-        return self.write_derived(Derived(unknown.objects), state, unknown, state)
+        stored = self.write_derived(Derived(unknown.objects), state, unknown, state)
+        return stored._replace(unknown=names) if names else stored
 
     def _write_new(self, state: Any) -> StoredState:
         """Write a state that only constructors have touched."""
@@ -221,17 +231,28 @@ class StateCodec:
 
 
 class WorkingState:
-    """The state object of one turn. ``unknown`` has the unknown fields of the turn's arguments, if there are any."""
+    """The state object of one turn.
+
+    ``unknown`` has the unknown fields of the turn's arguments, if there are any. ``newer_fields`` are the stored fields
+    that newer code has added, by class: the turn must not lose them by rebuilding their object.
+    """
 
     __slots__ = ("_codec", "_derived", "_original", "_stored", "_watch", "replaced", "unknown", "value")
 
-    def __init__(self, codec: StateCodec, stored: StoredState | None, unknown: UnknownFields | None) -> None:
+    def __init__(
+        self,
+        codec: StateCodec,
+        stored: StoredState | None,
+        unknown: UnknownFields | None,
+        newer_fields: Mapping[str, Collection[str]],
+    ) -> None:
         self._codec = codec
         # A default goes through its text too: a factory may return an object that others have.
         self._stored = stored = stored or codec.default()
         self._watch: Watch | None = None
         self.replaced = False
         """Whether the turn has assigned the state as a whole."""
+        of_arguments = 0 if unknown is None else unknown.count()
         is_watched = stored.defaults is _CONSTANT
         if unknown is None and (is_watched or codec.has_constructors):
             unknown = UnknownFields()
@@ -242,6 +263,8 @@ class WorkingState:
                 raise
             unknown = UnknownFields()
             self.value = codec.read(stored, unknown)
+        if newer_fields and unknown is not None:
+            unknown.protect(newer_fields, start=of_arguments)
         if is_watched and unknown is not None:
             self._watch = Watch(unknown.objects)
         self._derived = Derived(unknown.objects) if unknown is not None and codec.has_constructors else None

@@ -14,11 +14,12 @@ What old code does with an object decides what happens to its unknown fields:
 - Copies it with ``dataclasses.replace``, ``_replace``, ``copy.copy`` or ``copy.deepcopy``: They pass to the copy, like
   all other fields.
 - Calls the constructor, even with the old object's values, as in ``Invoice(**asdict(old))``: They are not in the new
-  object, so new code sees their defaults.
+  object. If the schema history shows that newer code has added one, the turn fails and saves nothing. That applies
+  whenever a turn both drops such an object and builds one of its class.
+  A field that was removed is lost, with a warning.
 - Copies a message of Google's protobuf library: They pass to the copy. ``target.CopyFrom(source)`` and
   ``target.Clear()`` drop the unknown fields that ``target`` had before.
-- Copies a ``TypedDict``: They are not in the copy. The node logs a warning if the copy replaces the original in the
-  state. Change a ``TypedDict`` in place.
+- Copies a ``TypedDict``: As for a constructor. Change a ``TypedDict`` in place.
 - Passes or returns it to another ``Actor``: They go with the object.
 - Reads it in a client, or in an actor whose class does not derive from ``Actor``, and sends it back: They are lost, and
   the caller's proxy logs a warning. Upgrade such callers first.
@@ -48,10 +49,12 @@ Arguments can gain fields during a rolling upgrade too:
 from __future__ import annotations
 
 import logging
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.durable.encoding import tags
-from orbit_net._actors.durable.encoding.conversion import Visitor, visiting, visitor
+from orbit_net._actors.durable.encoding.conversion import Mismatch, Visitor, visiting, visitor
 from orbit_net._actors.durable.encoding.copies import track_copies
 from orbit_net._actors.durable.encoding.message_fields import (
     Parsed,
@@ -64,7 +67,7 @@ from orbit_net._actors.durable.encoding.message_fields import (
 from orbit_net._transports.streams.chain import calling
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from orbit_net._actors.durable.encoding.conversion import Layout
 
@@ -81,16 +84,23 @@ class _Kept(NamedTuple):
         fields = self.fields.stored if isinstance(self.fields, Parsed) else self.fields
         return [f"{self.kind.__name__}.{name}" for name in (fields if isinstance(fields, dict) else ["…"])]
 
+    def names_among(self, newer: Collection[str]) -> list[str]:
+        """Return those of its fields that are in ``newer``. The items of an array have no names, so all may be."""
+        fields = self.fields.stored if isinstance(self.fields, Parsed) else self.fields
+        return [f"{self.kind.__name__}.{name}" for name in newer if not isinstance(fields, dict) or name in fields]
+
 
 class UnknownFields(Visitor):
     """The objects that one turn has read, with their unknown fields."""
 
-    __slots__ = ("_new_kinds", "_objects", "_restored", "_state", "_unknown")
+    __slots__ = ("_new_kinds", "_newer", "_objects", "_restored", "_state", "_unknown")
 
     def __init__(self) -> None:
         self._objects: dict[int, Any] = {}
         self._unknown: dict[int | bytes, _Kept] = {}
         """By the identity of the object, and for Google's messages also by marker."""
+        self._newer: dict[int, list[str]] = {}
+        """By the identity of a stored object's ``fields``: the names of those that newer code has added."""
         self._state: Any = None
         self._restored: set[int] | None = None
         """While a state is written: the identities of the ``fields`` that it has."""
@@ -103,8 +113,18 @@ class UnknownFields(Visitor):
         return self._objects.values()
 
     def clear_objects(self) -> None:
-        """Empty :attr:`objects`. Their unknown fields are kept."""
+        """Empty :attr:`objects`. Their unknown fields are kept, but may be lost from now on."""
         self._objects.clear()
+        self._newer.clear()
+
+    def count(self) -> int:
+        """Return the number of entries so far, for :meth:`protect`."""
+        return len(self._unknown)
+
+    def protect(self, newer_fields: Mapping[str, Collection[str]], *, start: int) -> None:
+        """Forbid the loss of ``newer_fields`` from the objects that were read since :meth:`count` was ``start``."""
+        for kept in islice(self._unknown.values(), start, None):
+            self._newer[id(kept.fields)] = kept.names_among(newer_fields.get(name_of(kept.kind), ()))
 
     def keeps_unknown(self) -> bool:
         """Return whether any object has unknown fields."""
@@ -162,7 +182,7 @@ class UnknownFields(Visitor):
         """Return the JSON of a state. ``original`` is the one that was read, whose fields pass to any successor.
 
         Also returns the unknown fields that are gone with their object while there is a new one of its class, which
-        may be a copy that could not be tracked.
+        may be a copy that could not be tracked. Raises :class:`Mismatch` if one of them is protected.
         """
         self.pass_on(original, state)
         restored, new_kinds = set[int](), set[type]()
@@ -171,7 +191,13 @@ class UnknownFields(Visitor):
             written = visiting(self, encode, state)
         finally:
             self._state = self._restored = self._new_kinds = None
-        lost = (kept for kept in self._unknown.values() if kept.kind in new_kinds and id(kept.fields) not in restored)
+        lost = [kept for kept in self._unknown.values() if kept.kind in new_kinds and id(kept.fields) not in restored]
+        if newer := {name for kept in lost for name in self._newer.get(id(kept.fields), ())}:
+            raise Mismatch(
+                f"a new object replaces one with {', '.join(sorted(newer))}, which newer code has stored and which "
+                "would be lost; change the object in place, or copy it with dataclasses.replace. If the field was "
+                "removed on purpose, run 'orbit-net state migrate'"
+            )
         return written, {name for kept in lost for name in kept.names()}
 
 

@@ -302,6 +302,8 @@ class SchemaGuard:
         self.earlier: dict[str, int] = {}
         """For each admitted type, the number of other forms in which its state may be stored."""
         self._versions: dict[str, int] = {}
+        self._explained: dict[str, set[str]] = {}
+        """For each type, the unknown fields that were found in its actors before its record was last read."""
 
     def add(self, actor_type: str, definition: ActorDefinition) -> None:
         """Register a class with state."""
@@ -314,6 +316,7 @@ class SchemaGuard:
     def invalidate(self) -> None:
         """Record that the store may have been replaced or restored."""
         self._versions.clear()
+        self._explained.clear()
         self.pending.update(self.schemas)
 
     async def check(self, store: StateStore) -> None:
@@ -357,7 +360,18 @@ class SchemaGuard:
 
     def _adopt(self, name: str, history: History, gaps: list[Gap]) -> None:
         self.definitions[name].gaps = [one.check(gap_text(name, one)) for one in gaps]
+        self.definitions[name].newer_fields = history.newer_fields(self.schemas[name])
         self.earlier[name] = history.earlier(self.schemas[name])
+
+    async def explain(self, store: StateStore, name: str, unknown: frozenset[str]) -> None:
+        """Read a type's record again if an actor has unknown fields that are new here. Raises the store's errors.
+
+        A node records its schema before it saves an actor. So the record then shows whether newer code has added them.
+        """
+        explained = self._explained.setdefault(name, set())
+        if name in self.earlier and not unknown <= explained:
+            await self._follow(store, name)
+            explained |= unknown
 
     async def refresh(self, store: StateStore, *, only_written: bool = False) -> None:
         """Read the records of the admitted types again, unless the store fails."""

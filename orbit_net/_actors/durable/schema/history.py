@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._actors.durable.schema.rules import RULES, Finding, Verdict, check_form, compare
+from orbit_net._actors.durable.schema.rules import RULES, Finding, Verdict, check_form, compare, state_changes
 from orbit_net._actors.durable.schema.schemas import digest, state_part
 from orbit_net._base.strict_json import read_json
 
@@ -151,6 +151,21 @@ class History:
     def earlier(self, schema: ActorSchema) -> int:
         """Return the number of forms of the state other than that of ``schema``."""
         return len({digest(state_part(one)) for one in self.stored} - {digest(state_part(schema))})
+
+    def newer_fields(self, schema: ActorSchema) -> dict[str, set[str]]:
+        """Return the stored fields that ``schema`` lacks and a schema of later first use has, by its own classes.
+
+        A field that only earlier schemas have was removed on purpose.
+        """
+        schemas = [one.schema for one in self.entries]
+        later = schemas[schemas.index(schema) + 1 :] if schema in schemas else []
+        found: dict[str, set[str]] = {}
+        for newer in later:
+            for change in state_changes(newer, schema):
+                if change.rule == "removed":
+                    owner, name = change.field
+                    found.setdefault(owner, set()).add(name)
+        return found
 
     def findings(self, schema: ActorSchema) -> list[Finding]:
         """Return the errors and warnings of a schema against all recorded ones, except the accepted ones."""

@@ -473,7 +473,8 @@ class _Comparison:
             olds, news = _items(old), _items(new)
             yield from self._positions(olds, news, f"{path}.{{}}", tagged=tagged and old.kind == "tuple")
             for name, _ in olds[len(news) :]:
-                yield Finding("removed", f"{path}.{name or len(news)}", "its stored values are kept, but not read")
+                place = f"{path}.{name or len(news)}"
+                yield Finding("removed", place, "its stored values are kept, but not read", field=(new.name, name))
 
     def arguments(self, old: dict[str, Any], new: dict[str, Any], method: str) -> Iterator[Finding]:
         """Compare the parameters of a method."""

@@ -188,7 +188,7 @@ def _new_state(repair: Repair, definition: ActorDefinition | None, stored: Any, 
             raise _Rejected(Status.INVALID_ARGUMENT, "the new state is null; to delete it, use 'state delete'")
         return {"schema": definition.version, "state": None}
     try:
-        text, tags, _ = validated(definition, edited, repair.schema or definition.version, stored)
+        text, tags, *_ = validated(definition, edited, repair.schema or definition.version, stored)
     except Mismatch as error:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the new state is invalid: {error}") from None
     except Exception as error:  # noqa: BLE001 - an upgrade step may raise anything

@@ -152,12 +152,18 @@ class Storage:
                     return archive
                 stored = with_archive(stored, archive)
             digest = state_digest(stored) if stored.get("deleted") or self.snapshot.digest else b""
-            return Snapshot(record.version, record.fence, read_document(stored, self._definition), digest)
+            document = read_document(stored, self._definition)
         except Exception as error:  # noqa: BLE001 - an upgrade step may raise anything
             self.broken = True
             _log.error("the stored state of %s cannot be read", reference, exc_info=True)
             cause = error if isinstance(error, Mismatch) else f"an upgrade step raised {type(error).__name__}"
             return refusal(f"the stored state of {reference} cannot be read, and is left as it is: {cause}")
+        if document.state is not None and document.state.unknown:
+            try:
+                await self._host.schemas.explain(self._host.store, reference.addressable_type, document.state.unknown)
+            except Exception as error:  # noqa: BLE001 - the store may be a user's
+                return self._unavailable(error)
+        return Snapshot(record.version, record.fence, document, digest)
 
     async def _read(self, name: str) -> Record | Failure | None:
         try:

@@ -176,7 +176,8 @@ class TurnContext(WaitChain):
 
     def _read_state(self) -> WorkingState:
         self._require_state()
-        state = self._state = WorkingState(self.owner.definition.state, self.document.state, self.unknown)
+        definition = self.owner.definition
+        state = self._state = WorkingState(definition.state, self.document.state, self.unknown, definition.newer_fields)
         self.unknown = state.unknown
         return state
 

@@ -427,11 +427,61 @@ async def test_tracked_class_is_still_copied_deeply_with_its_cycles(deploy):
     assert (shallow.parts is charge.parts, deep.parts[0] is deep, deep is charge) == (True, True, False)
 
 
-async def test_copy_that_cannot_be_tracked_is_logged(deploy, caplog):
+async def test_copy_that_cannot_be_tracked_is_logged_if_its_field_was_removed(deploy, caplog):
     old, new = TypedDict("Row", {"a": int}), TypedDict("Row", {"a": int, "b": int})
     await put(await deploy(holder(new)), {"a": 1, "b": 2})
     await run(await deploy(holder(old)), lambda self: setattr(self.state, "value", {**self.state.value, "a": 3}))
     assert caplog.text.count("has replaced an object that had the unknown field Row.b") == 1
+
+
+class Short(NamedTuple):
+    amount: int
+
+
+class Long(NamedTuple):
+    amount: int
+    reason: str = ""
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (Charge, NewCharge),
+        (Short, Long),
+        (TypedDict("Row", {"amount": int}), TypedDict("Row", {"amount": int, "reason": str})),
+    ],
+)
+@pytest.mark.parametrize("is_rollback", [False, True])
+async def test_old_code_cannot_rebuild_an_object_with_a_newer_field(deploy, old, new, is_rollback):
+    actor = await deploy(holder(old))
+    upgraded = await deploy(holder(new))
+    await put(upgraded, new(amount=1, reason="x"))
+    if is_rollback:
+        actor = await deploy(holder(old))
+    with pytest.raises(InvocationFailed, match=rf"{old.__name__}\.reason.*dataclasses\.replace"):
+        await put(actor, old(amount=2))
+    assert await get(await deploy(holder(new))) == new(amount=1, reason="x")
+
+
+async def test_old_code_may_add_and_remove_objects_with_a_newer_field(deploy):
+    actor = await deploy(holder(list[Charge]))
+    await put(await deploy(holder(list[NewCharge])), [NewCharge(1, "x")])
+    await run(actor, lambda self: self.state.value.append(Charge(2)))
+    assert await get(await deploy(holder(list[NewCharge]))) == [NewCharge(1, "x"), NewCharge(2)]
+    await run(actor, lambda self: self.state.value.clear())
+    assert await get(actor) == []
+
+
+async def test_old_code_may_rebuild_an_object_whose_state_it_has_deleted(deploy):
+    def start_again(self):
+        assert self.state.value == Charge(1)
+        self.delete_state()
+        self.state.value = Charge(2)
+
+    actor = await deploy(holder(Charge))
+    await put(await deploy(holder(NewCharge)), NewCharge(1, "x"))
+    await run(actor, start_again)
+    assert await get(actor) == Charge(2)
 
 
 async def test_loading_a_stored_set_whose_items_differ_only_in_unknown_fields_fails(deploy):
