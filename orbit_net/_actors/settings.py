@@ -31,9 +31,6 @@ class ActorSettings:
         slow_turn: An actor method or hook that runs longer than this is logged, and shown by ``orbit-net status``.
         max_turn: A method or ``on_activate`` that runs longer than this is cancelled, and its caller gets
             ``InvocationFailed``. None sets no limit.
-        inherit_context: An actor keeps the context variables of the task that activates it, also for later callers.
-            But ``current_identity()`` and ``current_call()`` are those of each turn's own caller. If false, an actor
-            gets the variables with which the node was opened, and those two functions raise.
     """
 
     idle: Seconds = seconds(300.0)
@@ -43,7 +40,6 @@ class ActorSettings:
     cancel_lost: bool = True
     slow_turn: Seconds = seconds(10.0)
     max_turn: OptionalSeconds = optional_seconds(None)
-    inherit_context: bool = True
 
     def __post_init__(self) -> None:
         settle(self, "idle", "deactivation", "slow_turn", endless=True)

@@ -17,7 +17,10 @@ handled_call: Final[ContextVar[Any]] = ContextVar("orbit_net_call", default=None
 """The ``ServerStream`` of the call being handled, or None."""
 
 caller_identity: Final[ContextVar[Any]] = ContextVar("orbit_net_identity", default=None)
-"""The authenticated caller of that call, or None."""
+"""The authenticated caller of that call, :data:`FORWARDED`, or None."""
+
+FORWARDED: Final = object()
+"""In place of the identity, in an actor's turn whose caller only another node has authenticated."""
 
 inherited_deadline: Final[ContextVar[float | None]] = ContextVar("orbit_net_deadline", default=None)
 """The deadline of that call, in the event loop's time (``anyio.current_time()``), or None."""

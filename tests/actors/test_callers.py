@@ -13,9 +13,9 @@ import pytest
 
 from orbit_net._actors.state.memory import MemoryStore
 from orbit_net._rpc.deadline import inherited_deadline
-from orbit_net.actors import Actor, ActorSettings, connect, reentrant
+from orbit_net.actors import Actor, connect, reentrant
 from orbit_net.client import Channel
-from orbit_net.errors import LocalProtocolError, OrbitTimeout, RpcError
+from orbit_net.errors import ConfigurationError, LocalProtocolError, OrbitTimeout, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
 from orbit_net.model import AddressableReference, Invocation, NodeId, StringKey
 from orbit_net.node import NodeConfig, OrbitNode, current_node
@@ -24,6 +24,7 @@ from orbit_net.testing import virtual_time
 from orbit_net.transactions import DurableParticipants, MemoryVoteLog, TransactionId, TransactionOperation
 from support.cluster import cluster
 from support.echo import Echo, EchoStub, RawCodec
+from support.etcd_server import free_ports
 from support.memory import in_memory
 from support.settle import until
 from support.timeouts import HANG
@@ -31,6 +32,7 @@ from support.timeouts import HANG
 pytestmark = pytest.mark.anyio
 
 seen = {}
+tenant = ContextVar("tenant", default=None)
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +41,7 @@ def _clear():
 
 
 def record(label):
-    view = SimpleNamespace(deadline=inherited_deadline.get())
+    view = SimpleNamespace(deadline=inherited_deadline.get(), tenant=tenant.get())
     if trace := sys.modules.get("opentelemetry.trace"):  # only the main interpreter has it
         view.trace = trace.get_current_span().get_span_context().trace_id
     for name, read in (("user", current_identity), ("call", current_call)):
@@ -109,15 +111,34 @@ async def gateway(*names, **options):
 
 
 @pytest.mark.parametrize("method", ["read", "peek", "pass_on"])
-@pytest.mark.parametrize("inherits", [True, False])
-async def test_turn_sees_its_own_caller_unless_inherit_context_is_off(method, inherits):
-    async with gateway("a", actors=ActorSettings(inherit_context=inherits)) as ([node], call_as):
+async def test_turn_sees_its_own_caller(method):
+    async with gateway("a") as ([node], call_as):
         invoke = getattr(node.actor(Document, 1), method)
         await call_as("admin", lambda: invoke("first"))
         await call_as("guest", lambda: invoke("second"))
         await invoke("third")
-    assert users("first", "second", "third") == (["admin", "guest", "none"] if inherits else ["none"] * 3)
+    assert users("first", "second", "third") == ["admin", "guest", "none"]
     assert seen["third"].call == "none"
+
+
+@pytest.mark.parametrize("method", ["read", "peek", "pass_on"])
+async def test_turn_sees_the_context_variables_of_its_node_and_of_no_caller(method):
+    token = tenant.set("of the node")
+    async with gateway("a") as ([node], _):
+        for name in ("ann", "bob"):
+            tenant.set(name)
+            await getattr(node.actor(Document, 1), method)(name)
+    tenant.reset(token)
+    assert [seen[label].tenant for label in ("on_activate", "ann", "bob")] == ["of the node"] * 3
+
+
+@pytest.mark.once
+@pytest.mark.parametrize(
+    "given", [{"actors": {"inherit_context": False}}, {"environment": {"ORBIT_NET_ACTORS_INHERIT_CONTEXT": "false"}}]
+)
+async def test_removed_key_for_the_context_names_its_upgrade_step(given):
+    with pytest.raises(ConfigurationError, match=r"delete it.*as arguments"):
+        NodeConfig.load(**{"environment": {}, **given}, node={"name": "a", "listen": "127.0.0.1:0"})
 
 
 @pytest.mark.once
@@ -164,6 +185,37 @@ async def test_turn_of_a_cluster_client_sees_that_client():
             async with connect(node.address, interceptors=[BearerToken(user, allow_plaintext=True)]) as client:
                 await client.actor(Document, 1, timeout=HANG).read(user)
     assert users("admin", "guest") == ["admin", "guest"]
+
+
+class Mirror:
+    async def who(self):
+        try:
+            return str(current_identity())
+        except LocalProtocolError as error:
+            return str(error)
+
+
+@pytest.mark.slow
+async def test_turn_that_another_node_sends_has_no_identity():
+    peers = {name: f"127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)}
+    security = {"secrets": ["only for this example"]}
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for name, address in peers.items():
+            own = {"name": name, "listen": address, "data": ":memory:"}
+            config = NodeConfig.load(environment={}, node=own, peers=peers, security=security)
+            nodes.append(OrbitNode(config, authenticate=BearerAuthentication(verify)))
+            nodes[-1].register(Mirror)
+            await stack.enter_async_context(nodes[-1])
+        for node in nodes:
+            await node.wait_ready()
+        async with connect(peers["a"], interceptors=[BearerToken("ann", allow_plaintext=True)]) as client:
+            answers = [await client.ref(Mirror, key, timeout=HANG).invoke("who") for key in range(30)]
+        is_local = [nodes[0].actors.actors.hosts(nodes[0].actors.ref(Mirror, key).reference) for key in range(30)]
+        of_node = await nodes[0].actors.ref(Mirror, is_local.index(False), timeout=HANG).invoke("who")
+    assert "pass the user to the actor as an argument" in of_node
+    assert "ann" in answers
+    assert answers == ["ann" if local else of_node for local in is_local]
 
 
 async def test_server_that_a_handler_opens_inherits_nothing_from_that_call():
@@ -256,14 +308,13 @@ async def test_interleaved_users_see_only_their_own_identity_deadline_and_trace(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("inherits", [True, False])
-async def test_actor_sees_its_node_without_a_handler(inherits):
+async def test_actor_sees_its_node_without_a_handler():
     class Probe(Actor[Count]):
         async def look(self) -> bool:
             return current_node() is node
 
     own = {"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}
-    async with OrbitNode(NodeConfig.load(environment={}, node=own, actors={"inherit_context": inherits})) as node:
+    async with OrbitNode(NodeConfig.load(environment={}, node=own)) as node:
         node.register(Probe)
         await node.wait_ready()
         assert await node.actors.actor(Probe, 1, timeout=HANG).look()

@@ -162,17 +162,16 @@ async def test_connection_does_not_keep_the_context_of_its_first_call(kind):
 
 @pytest.mark.cpython
 async def test_cluster_does_not_keep_the_context_of_a_call():
-    async with open_node(actors={"inherit_context": False}) as node, connect(node.address) as cluster:
+    async with open_node() as node, connect(node.address) as cluster:
         await assert_context_is_released(node.actors.proxy(Account, "ann").owner)
         await assert_context_is_released(lambda: cluster.ref("Account", "bob").invoke("owner"))
 
 
-@pytest.mark.parametrize(("settings", "seen"), [({}, "caller"), ({"inherit_context": False}, "application")])
-async def test_inherit_context_selects_the_variables_of_an_actor(settings, seen):
+async def test_actor_sees_the_variables_with_which_its_node_was_opened():
     token = user.set("application")
-    async with open_node(actors=settings) as node:
+    async with open_node() as node:
         user.set("caller")
-        assert await node.actors.proxy(Account, "ann").owner() == seen
+        assert await node.actors.proxy(Account, "ann").owner() == "application"
     user.reset(token)
 
 

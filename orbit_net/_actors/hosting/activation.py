@@ -7,6 +7,7 @@ than the configured time.
 from __future__ import annotations
 
 import logging
+from contextvars import Context, copy_context
 from enum import Enum
 from functools import partial
 from math import inf
@@ -98,6 +99,7 @@ class Activation:
         "_admission",
         "_call_variables",
         "_cancel_result",
+        "_context",
         "_current",
         "_group",
         "_interleaved",
@@ -152,6 +154,8 @@ class Activation:
         self._cancel_result = INTERRUPTED
         self._work = LoneSignal(current_backend().new_wakeup)
         self._group: TaskGroup | None = None
+        self._context: Context
+        """The context in which the tasks of ``_group`` start: the actor's own, and not that of a turn's deliverer."""
         self._interleaved: dict[anyio.CancelScope, InvocationFailure | None] = {}
         """The scope of each re-entrant turn, and its result if it was cancelled."""
         self._actor: Any = None
@@ -321,9 +325,8 @@ class Activation:
 
     def _adopt(self, variables: CallVariables) -> None:
         """Make the actor's task work for a server call, or for none."""
-        if self._settings.inherit_context:
-            self._call_variables = variables
-            adopt(variables)
+        self._call_variables = variables
+        adopt(variables)
 
     def _adopt_first_turn(self) -> None:
         if self.mailbox.turns:
@@ -452,6 +455,8 @@ class Activation:
         if not self.actor_type.reentrant:
             await self._serve_mailbox()
             return
+        with free():
+            self._context = copy_context()
         try:
             async with anyio.create_task_group() as self._group:
                 turns = self.mailbox.turns
@@ -645,8 +650,7 @@ class Activation:
         scope = anyio.CancelScope()
         self._interleaved[scope] = None
         self._touch()
-        with free():
-            group.start_soon(self._run_reentrant, turn, scope)
+        self._context.copy().run(group.start_soon, self._run_reentrant, turn, scope)
 
     def cancel_reentrant(self, failure: InvocationFailure) -> bool:
         """Cancel the re-entrant turns, whose callers get ``failure``; return whether there were any."""
@@ -664,8 +668,7 @@ class Activation:
         admission = self._admission
         method = turn.invocation.method
         limit = self._settings.max_turn
-        if self._settings.inherit_context:
-            adopt(getattr(turn.reply_to, "call_variables", None))
+        adopt(getattr(turn.reply_to, "call_variables", None))
         report = _report(turn)
         work = ticket = None
         working_task.set(anyio.get_current_task().id)

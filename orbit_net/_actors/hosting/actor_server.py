@@ -449,19 +449,15 @@ class ActorServer(Openable):
         self._activations[reference] = activation
         if client is not None:
             self._quota.enter(client, activation)
-        if self.settings.inherit_context:
-            self._start_activation(activation, client)
-        else:
-            self._tasks.context.copy().run(self._start_activation, activation, client)
+        # The actor serves many callers, so it must not inherit the context variables of the first.
+        self._tasks.context.copy().run(self._start_activation, activation, client)
         return activation
 
     def _start_activation(self, activation: Activation, client: str | None) -> None:
-        with free():  # the actor outlives the call that activates it
+        with free():  # the node may have been opened in a handler or an actor
             self._tasks.start_soon(self._run_activation, activation, client)
 
     async def _run_activation(self, activation: Activation, client: str | None) -> None:
-        if serving_node in self._tasks.context:  # the caller may belong to another node, or to none
-            serving_node.set(self._tasks.context[serving_node])
         try:
             await activation.run(self._release)
         finally:

@@ -16,7 +16,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._base.contracts import discard, is_pending
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import invalid_argument, several
-from orbit_net._rpc.call_variables import caller_identity, handled_call
+from orbit_net._rpc.call_variables import FORWARDED, caller_identity, handled_call
 from orbit_net._rpc.interceptors.bearer import is_token
 from orbit_net.errors import LocalProtocolError
 
@@ -61,11 +61,16 @@ def current_identity() -> Any:
     """Return the caller's identity, as :class:`BearerAuthentication`'s ``verify`` returned it for the current call.
 
     On a node with ``authenticate``, the identity of a peer is its ``NodeId``. Raises :class:`LocalProtocolError`
-    outside an authenticated call.
+    outside an authenticated call, and in an actor's turn that another node has sent on behalf of its caller.
     """
     identity = caller_identity.get()
     if identity is None:
         raise LocalProtocolError("current_identity() needs a call that BearerAuthentication has verified")
+    if identity is FORWARDED:
+        raise LocalProtocolError(
+            "current_identity() does not know the caller of this turn, because another node has sent the invocation: "
+            "pass the user to the actor as an argument"
+        )
     return identity
 
 

@@ -11,7 +11,7 @@ import anyio
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
-from orbit_net._rpc.call_variables import capture
+from orbit_net._rpc.call_variables import FORWARDED, caller_identity, capture
 from orbit_net._rpc.interceptors.authentication import current_authentication
 from orbit_net._transports.common.auth.member_gate import RECHECK_AFTER, check_claim
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
@@ -33,6 +33,7 @@ from orbit_net.model import (
     InvocationFailure,
     InvocationReason,
     InvocationValue,
+    NodeId,
     Unicast,
 )
 
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 
     from orbit_net._base.log.rate_limit import LogRateLimiter
     from orbit_net._transports.streams.memory_quota import Allowance, Budget
-    from orbit_net.model import Content, NodeId
+    from orbit_net.model import Content
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.shared import MessageProto
     from orbit_net.security import MemberGate
@@ -74,6 +75,7 @@ class StreamPeer:
         "_node",
         "_now",
         "_routes",
+        "forwarded",
     )
 
     def __init__(self, call: ServerStream[Any, Any], gate: MemberGate, budget: Budget, *, routes: bool) -> None:
@@ -89,6 +91,8 @@ class StreamPeer:
         self._client: NodeId | None = None
         self._now = current_backend().clock
         self._expires = 0.0
+        self.forwarded = call, FORWARDED
+        """The call variables of a turn for which the stream's identity is a node's, and not the caller's."""
 
     # --- identity --------------------------------------------------------------------------------
 
@@ -147,14 +151,17 @@ class StreamPeer:
             objection = self._gate.authorize(invocation, self._call.peer)
             if objection is not None:
                 return refusal(objection)
-        if invocation.method == REMIND:  # a reminder has no caller, whichever node finds that it is due
-            received.call_variables = None
         allowance, held = self._allowance, self._held
         if not is_node:
             received.client = self._host
         elif client:
             received.client = client[:_LONGEST_HOST]
+            received.call_variables = self.forwarded
             allowance, held = self._budget.allowance(received.client, client=True), 0
+        elif sent_on:
+            received.call_variables = self.forwarded
+        if invocation.method == REMIND:  # a reminder has no caller, whichever node finds that it is due
+            received.call_variables = None
         size = footprint(invocation, self._call.message_size)
         if not allowance.take(size, held):
             # Commas inside a long string inflate the estimate, so refine it if the raw text would fit.
@@ -249,10 +256,12 @@ class Session:
         stream.batch_writes = True
         self._writer: Callable[[WireMessage], Any] = writer_for(stream)
         self._receive = receive
-        self._call_variables = capture()
         authenticated = current_authentication()
         self._grant = None if authenticated is None else Grant(authenticated)
         self._peer = StreamPeer(stream, gate, budget, routes=routes)
+        # A node's client gate admits a member without a token, under its node ID.
+        is_member = authenticated is None and isinstance(caller_identity.get(), NodeId)
+        self._call_variables = self._peer.forwarded if is_member else capture()
         self._limit = limit
         self._max_message = max_message
         self._surely_fits = max_message // WIDEST

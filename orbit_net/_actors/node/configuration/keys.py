@@ -125,10 +125,6 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "cancel_lost": (Flag(), "cancel methods when the node loses its lease"),
         "slow_turn": (_TIME, "a method that runs for longer is logged and shown by `status`"),
         "max_turn": (_MAYBE, "a method that runs for longer is cancelled"),
-        "inherit_context": (
-            Flag(),
-            "an actor keeps the context variables of the call that activates it; `current_identity()` needs this",
-        ),
     },
     "raft": {
         "election_timeout": (

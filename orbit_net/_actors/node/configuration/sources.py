@@ -49,6 +49,11 @@ _PASTED: Final = re.compile(r"[\xa0\u200b\u2018\u2019\u201c\u201d]")
 """Spaces and quotation marks that come with text from web pages, and look like those of TOML."""
 _MAX_UNKNOWN: Final = 20
 """Unknown keys that are reported one by one: finding the nearest known key takes milliseconds."""
+_REMOVED: Final = dict.fromkeys(
+    ("actors.inherit_context", "ORBIT_NET_ACTORS_INHERIT_CONTEXT"),
+    "An actor has the context variables with which its node was opened; pass a caller's values as arguments",
+)
+"""The upgrade step for each key or variable that has been removed."""
 _DEPTH: Final = 3
 """Names in the longest path that an error points at: section, key, and name in a table."""
 _TOKEN: Final = re.compile(
@@ -161,6 +166,8 @@ def _checked(assignment: _Assignment) -> Any:
 def _unknown(assignment: _Assignment) -> str:
     if assignment.key in SECTIONS:
         return f"{assignment.key} is {shown(assignment.value, 100)}; it must be a table, [{assignment.key}]"
+    if assignment.key in _REMOVED:
+        return f"{assignment.key} no longer exists: delete it. {_REMOVED[assignment.key]}"
     key = assignment.key if len(assignment.key) <= 100 else f"{assignment.key[:100]}…"
     like = max(_VARIABLES, key=lambda name: _likeness(name, key)) if assignment.place.startswith("$") else nearest(key)
     return f"{key} is not known; the nearest is {like}"
