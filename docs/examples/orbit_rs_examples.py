@@ -48,7 +48,7 @@ async def the_node():
         node.register("BankAccount", BankAccount())
         node.register("Counter", Counter())
         services = [node.service, OrbitHealthService(), OrbitConnectionService(node.node_id, invoke)]
-        async with node, Server(services) as server:
+        async with node, Server(services, insecure=True) as server:
             await server.serve("0.0.0.0:50051", task_status=task_status)
 
 
@@ -467,6 +467,7 @@ async def raft_integration(node_id):
 
         the leader is default:caller
     """
+    from functools import partial
     from tempfile import TemporaryDirectory
 
     import anyio
@@ -481,7 +482,7 @@ async def raft_integration(node_id):
         async with consensus, anyio.create_task_group() as tasks:
             await consensus.start(GrpcRaftTransport(node_id, node_addresses, 5.0, 10.0))
 
-            await tasks.start(start_raft_server, consensus, "0.0.0.0:50051")
+            await tasks.start(partial(start_raft_server, consensus, "0.0.0.0:50051", insecure=True))
 
             print("the leader is", await consensus.wait_leader())
             tasks.cancel_scope.cancel()

@@ -209,7 +209,14 @@ class EmbeddedNode(Openable):
         self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
         services.append(BackupService(topology, self._operator, self._new_backup))
         self.server = NodeServer(
-            services, topology, self._operator, security, authenticate, self._step_aside, self._settings.server
+            services,
+            topology,
+            self._operator,
+            security,
+            authenticate,
+            self._step_aside,
+            self._settings.server,
+            insecure=insecure,
         )
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
 

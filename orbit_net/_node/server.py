@@ -59,6 +59,8 @@ class NodeServer(Server):
         authenticate: Interceptor[Call] | None,
         step_aside: Callable[[], Awaitable[None]],
         settings: ServerSettings | None,
+        *,
+        insecure: bool,
     ) -> None:
         if security is None and authenticate is not None:
             raise ConfigurationError(
@@ -79,6 +81,7 @@ class NodeServer(Server):
             tls=None if security is None else security.tls,
             interceptors=gates,
             settings=settings,
+            insecure=insecure,
         )
         self._step_aside = step_aside
         self._security = security

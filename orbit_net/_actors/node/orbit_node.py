@@ -194,7 +194,12 @@ class OrbitNode(Openable):
             served.append(Reflection(served))
         tls = None if security is None else security.tls
         return Server(
-            served, settings=server_settings(config), tls=tls, interceptors=interceptors, web=config.web or False
+            served,
+            settings=server_settings(config),
+            tls=tls,
+            interceptors=interceptors,
+            web=config.web or False,
+            insecure=config.node.insecure,
         )
 
     def _refused_connections(self) -> int:

@@ -76,7 +76,7 @@ class RaftConsensus(Openable):
 
         async with RaftConsensus(node_id, nodes, state_machine=store, storage=DurableStorage("raft")) as consensus:
             await consensus.start(GrpcRaftTransport(node_id, addresses))
-            await start_raft_server(consensus, "0.0.0.0:50051")
+            await start_raft_server(consensus, "0.0.0.0:50051", insecure=True)
     """
 
     _served_as = "RaftService(consensus)"

@@ -80,13 +80,15 @@ class RaftService(RaftConsensusBase):
     server.
     """
 
+    _needs_security = True
+
     def __init__(self, consensus: RaftConsensus) -> None:
         self._raft = node_of(consensus)
         self._recognition = consensus.recognition
         self._node = str(consensus.node_id)
         self._cluster_tls = self._recognition.security and self._recognition.security.tls
         self.exposed = None if consensus.recognition.security else _EXPOSED
-        """The warning that a server logs if unauthenticated peers can reach this service."""
+        """What unauthenticated peers could do with this service, or None if it has security."""
 
     def _unary_unary(
         self, method: Callable[[Any], Awaitable[Any]]
@@ -225,6 +227,7 @@ async def start_raft_server(
     settings: ServerSettings | None = None,
     tls: TlsConfig | None = None,
     interceptors: Sequence[Interceptor[ServerStream[Any, Any]]] = (),
+    insecure: bool = False,
     task_status: TaskStatus[list[str]] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run a gRPC server for a Raft node until cancelled, or until the node fails.
@@ -242,9 +245,10 @@ async def start_raft_server(
         settings: Explicit server settings, instead of ``config``. With neither, the defaults match.
         tls: TLS settings. Use ``client_verification="required"`` for mutual TLS.
         interceptors: Server interceptors.
+        insecure: Lets a node without ``security`` listen beyond loopback, where any host can then act as a node.
 
     Raises:
-        ConfigurationError: Both ``config`` and ``settings`` are given.
+        ConfigurationError: Both ``config`` and ``settings`` are given, or ``address`` needs security or ``insecure``.
         StorageError: The node's storage failed.
         RaftError: The node stopped for another cause; see :meth:`RaftConsensus.wait_stopped`.
     """
@@ -259,7 +263,11 @@ async def start_raft_server(
     if security is not None and security.secret is not None and security.service not in services:
         services = [security.service, *services]
     server = Server(
-        [RaftService(consensus), *services], settings=settings, tls=tls_of(security, tls), interceptors=interceptors
+        [RaftService(consensus), *services],
+        settings=settings,
+        tls=tls_of(security, tls),
+        interceptors=interceptors,
+        insecure=insecure,
     )
     async with server:
         await server.serve(address, background=[raft.wait_failed], task_status=task_status)

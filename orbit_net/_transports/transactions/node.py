@@ -94,7 +94,7 @@ class TransactionNode(Openable):
         node = TransactionNode(NodeId("n1"), resolver, directory="/var/lib/orbit")
         node.register("BankAccount", BankAccount())
         async with node, Server([node.service]) as server:
-            await server.serve("0.0.0.0:50051", background=[node.wait_stopped])
+            await server.serve("127.0.0.1:50051", background=[node.wait_stopped])
     """
 
     _served_as = "node.service"

@@ -58,7 +58,7 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
     config = TransactionConfig(lock_timeout=TIMEOUT)
     node = TransactionNode(NodeId(place.name), resolver, directory=place.folder, config=config)
     node.register(f"Account-{place.name}", _Account())
-    async with node, Server([node.service]) as server:
+    async with node, Server([node.service], insecure=True) as server:
         await server.listen(place.address())
         yield commands(transfer, lambda account: node.state(_actor(place.name, account))["balance"])
         server.close()

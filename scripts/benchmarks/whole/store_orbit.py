@@ -37,7 +37,7 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
     node, peers = NodeId(place.name), {NodeId(name): place.address(name) for name in place.hosts}
     config = RaftConfig(election_timeout=ELECTION_TIMEOUT)
     raft = RaftConsensus(node, list(peers), config, state_machine=_Store(), storage=DurableStorage(place.folder))
-    async with raft, Server([RaftService(raft)]) as server:
+    async with raft, Server([RaftService(raft)], insecure=True) as server:
         await raft.start(GrpcRaftTransport(node, peers))
         await server.listen(place.address())
         yield commands(lambda key, value: raft.propose(UserCommand([key, value])), raft.is_leader)

@@ -47,7 +47,7 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
         else:
             node = new_node(directory=place.folder)
         await stack.enter_async_context(node)
-        server = await stack.enter_async_context(Server([node.service]))
+        server = await stack.enter_async_context(Server([node.service], insecure=True))
         await server.listen(place.address())
         yield commands(transfer)
         server.close()

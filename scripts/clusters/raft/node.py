@@ -6,6 +6,7 @@ import logging
 import signal
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import anyio
@@ -44,7 +45,7 @@ async def run(
         anyio.create_task_group() as tasks,
     ):
         await consensus.start(GrpcRaftTransport(NodeId(name), addresses))
-        await tasks.start(start_raft_server, consensus, f"{hosts[name]}:{RAFT_PORT}")
+        await tasks.start(partial(start_raft_server, consensus, f"{hosts[name]}:{RAFT_PORT}", insecure=True))
         await server.listen(entry)
         with anyio.open_signal_receiver(signal.SIGTERM) as signals:  # the Raft server raises the node's failure
             print("ready", flush=True)

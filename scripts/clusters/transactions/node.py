@@ -56,7 +56,7 @@ async def run(name: str, directory: str, accounts: int, hosts: dict[str, str]) -
     async with (
         pool,
         node,
-        Server([node.service], settings=settings) as server,
+        Server([node.service], settings=settings, insecure=True) as server,
         Server([bank], codec=JsonCodec(), settings=settings) as front,
     ):
         await server.listen(f"{hosts[name]}:{NODE_PORT}")

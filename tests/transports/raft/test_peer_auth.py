@@ -20,9 +20,8 @@ from orbit_net.proto.orbit.consensus import (
     VoteRequestProto,
 )
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
-from orbit_net.raft import GrpcRaftTransport, Membership, RaftConsensus, RaftService, VoteRequest, start_raft_server
+from orbit_net.raft import GrpcRaftTransport, Membership, RaftConsensus, VoteRequest, start_raft_server
 from orbit_net.security import ClusterSecret, ClusterSecurity
-from orbit_net.server import Server
 from orbit_net.status import Status
 from support.certificates import Authority
 from support.raftmembers import running
@@ -301,14 +300,6 @@ async def test_open_transport_with_the_same_security_as_its_node_is_accepted(cap
             await consensus.wait_leader(HANG)
             tasks.cancel_scope.cancel()
     assert "unauthenticated cluster services" not in caplog.text
-
-
-@pytest.mark.parametrize("security", [None, ClusterSecurity(secret=SECRET)])
-async def test_raft_server_on_a_public_address_warns_only_without_security(security, caplog):
-    consensus = RaftConsensus(NodeId("a"), [NodeId("a")], security=security)
-    async with Server([RaftService(consensus)]) as server:
-        await server.listen("0.0.0.0:0")
-    assert ("accepts any peer" in caplog.text) is (security is None)
 
 
 def test_empty_membership_encodes_as_no_bytes():

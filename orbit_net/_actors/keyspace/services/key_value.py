@@ -11,6 +11,7 @@ from orbit_net._actors.keyspace.core.request_cost import OF_ANYONE, OF_CLIENTS, 
 from orbit_net._actors.keyspace.services.guard import Guarded
 from orbit_net._operations.etcd.errors import NO_SPACE
 from orbit_net._operations.etcd.key_range import bounds
+from orbit_net._transports.common.auth.exposure import is_secured
 from orbit_net.proto.etcdserverpb.services import KvBase, KvStub
 from orbit_net.status import Status
 
@@ -41,12 +42,14 @@ _MAX_KEYS: Final = 100_000
 class KeyValueService(Guarded, KvBase):
     """Serves key reads and writes. They are linearizable, except ``serializable`` reads, which are local."""
 
+    _needs_security = True
+
     def __init__(
         self, guard: Guard, keyspace: Keyspace, route: KeyspaceRoute, members: MemberList, max_size: int
     ) -> None:
         super().__init__(guard)
-        self.exposed = None if guard.security is not None else _EXPOSED
-        """The warning that a server logs if unauthenticated peers can reach this service."""
+        self.exposed = None if is_secured(guard.security) else _EXPOSED
+        """What unauthenticated peers could do with this service, or None if it has security."""
         self._keyspace = keyspace
         self._route = route
         self._members = members

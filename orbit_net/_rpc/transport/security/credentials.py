@@ -472,6 +472,13 @@ class Credentials:
             ends.append(end)
         self._valid_until = min(ends, default=None)
 
+    @property
+    def _requires_certificate(self) -> bool:
+        """Whether a server admits only clients with a verified certificate."""
+        if self._owns_context:
+            return self.config.client_verification == "required"
+        return self._context.verify_mode == ssl.CERT_REQUIRED
+
     def _unused_ca(self) -> str | None:
         """Return the remedy if a server has CA certificates but verifies no client, and otherwise None."""
         if self._owns_context:

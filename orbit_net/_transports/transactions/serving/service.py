@@ -152,6 +152,8 @@ class TransactionService(TransactionServiceBase):
         clock: Returns monotonic seconds.
     """
 
+    _needs_security = True
+
     def __init__(
         self,
         node_id: NodeId,
