@@ -7,7 +7,6 @@ node, or behind a node that forwards the call. These differences are deliberate:
 
 - ``authorize`` does not see a local call. It judges a network peer, and a local call has none.
 - The memory quotas and a link's limits do not apply to a local call. They protect a node from its peers.
-- Only a local actor can see its caller's context variables. They may hold any object.
 - A forwarded call whose sender transmits no timeout ends after the forwarding node's ``transport.request_timeout``. It
   would otherwise occupy the link for ever. Nodes and clients of orbit_net transmit theirs.
 """

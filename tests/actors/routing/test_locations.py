@@ -148,8 +148,15 @@ async def cancellation(call):
     assert await call("history") == ["first", "running"]
 
 
+async def context(call):
+    token = variable.set("set")
+    seen = await call("context")
+    variable.reset(token)
+    assert seen == "unset"
+
+
 @pytest.mark.slow(all_loops=True)
-@pytest.mark.parametrize("aspect", [timeouts, limits, errors, cancellation])
+@pytest.mark.parametrize("aspect", [timeouts, limits, errors, cancellation, context])
 @pytest.mark.parametrize("path", PATHS)
 async def test_calls_behave_alike_on_every_path(path, aspect):
     async with caller_on(path, actors=ActorSettings(max_mailbox=1, max_turn=8)) as call:
@@ -175,7 +182,6 @@ DIFFERENCES = {
         "",
         "InvocationFailed",
     ),
-    "context variables hold any object, and so stay in their process": ({}, ("context",), "set", "unset"),
 }
 
 
@@ -185,9 +191,7 @@ DIFFERENCES = {
 async def test_local_calls_differ_deliberately(path, reason):
     options, arguments, local, remote = DIFFERENCES[reason]
     async with caller_on(path, **options) as call:
-        token = variable.set("set")
         outcome = await call(*arguments)
-        variable.reset(token)
         assert outcome == (local if path == "local" else remote)
 
 

@@ -87,10 +87,10 @@ OTHER_KEYS = {
 TUNING = ("peers", "transport.", "actors.", "raft.", "transactions.", "drain.")
 
 ARGUMENTS = {
-    Server: ("tls web", "services codec status_details_codec settings interceptors random executor router"),
+    Server: ("tls web", "services codec status_details_codec settings interceptors random executor router insecure"),
     Server.listen: ("tls address", "reuse_port sockets"),
     Server.serve: ("address", "reuse_port signals grace background task_status"),
-    sync.Server: ("tls web", "services codec settings interceptors executor router"),
+    sync.Server: ("tls web", "services codec settings interceptors executor router insecure"),
     serve_workers: ("address", "factory workers threads grace backlog backend_options task_status"),
     AsgiApplication: ("web settings", "services codec status_details_codec interceptors executor router"),
     OrbitNode: ("config authenticate", "services state_machine interceptors placement"),
