@@ -83,6 +83,10 @@ class LoneGroup:
         """Wait until the member has applied its log."""
         await self._group.read_index(timeout)
 
+    async def settle(self, key: IdempotencyKey, sent_at: float, timeout: float) -> Outcome | None:
+        """Return the receipt of a request with an unknown outcome."""
+        return await self._group.settle(key, sent_at, timeout)
+
     def receipt(self, key: IdempotencyKey) -> Outcome | None:
         """Return what a request with this key would get."""
         return self._group.receipt(key)

@@ -2,6 +2,7 @@
 
 import json
 from functools import partial
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
@@ -168,7 +169,8 @@ async def test_unknown_outcome_is_resent_with_a_key_and_reported_without_one(tmp
         losses.append(OutcomeUnknown("lost"))
         with pytest.raises(TransactionInDoubt, match="lost"):
             await nodes["a"].transact(transfer(1))
-        losses.extend(OutcomeUnknown("lost") for _ in range(1_000))
+        losses.append(OutcomeUnknown("lost"))
+        monkeypatch.setattr(SystemClient, "settle", AsyncMock(side_effect=OutcomeUnknown("no response")))
         with pytest.raises(TransactionInDoubt, match="lost"):
             await nodes["a"].transact(transfer(1), idempotency_key="other", within=0.05)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from hashlib import blake2b
-from math import ceil, inf
+from math import ceil
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._base.validation import duration
@@ -27,34 +27,16 @@ _MAX_TTL: Final = 1e11
 """Seconds that stand for any longer time: 3,000 years, which a float still holds to the millisecond."""
 
 NEEDS_KEY: Final = "idempotency_ttl has no effect without an idempotency_key"
-NOT_RESENT: Final = "the request is not resent, since its idempotency key may expire first"
 REUSED: Final = "the idempotency key was already used for another request"
 SORTED_JSON: Final = json.JSONEncoder(sort_keys=True)
 
 
 class IdempotencyKey(NamedTuple):
-    """The key of one call. A Raft group gets its first three fields.
-
-    Args:
-        name: The program's key, after the kind of call.
-        fingerprint: The digest of the request.
-        ttl: Its time in milliseconds.
-        resend_until: The time on the event loop's clock by which a further attempt of this call must have ended.
-    """
+    """A key as a Raft group stores it. ``name`` includes the kind of call, and ``ttl`` is in milliseconds."""
 
     name: str
     fingerprint: str
     ttl: float
-    resend_until: float = inf
-
-    def in_doubt(self, sent_at: float) -> IdempotencyKey:
-        """Return the key for the attempts after one that has started at ``sent_at``, and may have committed.
-
-        Once that attempt's receipt has expired, a further one would be applied too. So attempts end after half of the
-        time for which the key is certain to hold. The other half is for one that the leader gets late.
-        """
-        certain = MIN_DEFAULT_TTL if self.ttl == DEFAULT_TTL else self.ttl
-        return self._replace(resend_until=min(self.resend_until, sent_at + certain / 2 / 1_000))
 
 
 def check_key(key: object) -> str:

@@ -85,12 +85,19 @@ class Group(Protocol):
     async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
         """Have the leader evaluate a JSON value, and return once this member has applied the outcome.
 
-        The request takes effect at most once, and never after a later request of this member. It is not sent after
-        the key's ``resend_until``.
+        The request takes effect at most once, and never after a later request of this member.
         """
 
     async def read_index(self, timeout: float) -> None:
         """Wait until this member has applied everything that was committed before the call."""
+
+    async def settle(self, key: IdempotencyKey, sent_at: float, timeout: float) -> Outcome | None:
+        """Return the receipt of a request with an unknown outcome, or None if it has not taken effect and never will.
+
+        ``sent_at`` is a time of the event loop from before that request. If its receipt may have expired by now, this
+        raises a plain :class:`RaftError`. Resending without this call could apply the request twice: the leader may get
+        the copy only after the receipt has expired.
+        """
 
     def receipt(self, key: IdempotencyKey) -> Outcome | None:
         """Return what a request with this key would get by this member's replica, or None for an unused key."""

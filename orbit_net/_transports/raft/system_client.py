@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._transports.common.idempotency import NOT_RESENT
+from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.common.replication import Outcome, Verdict
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.system.clock import LAG_ROW
@@ -15,7 +14,7 @@ from orbit_net._transports.raft.system.entries import ENABLE, encode, new_id
 from orbit_net._transports.raft.system.evaluator import LeaderNotReady, too_large
 from orbit_net._transports.raft.system.receipts import NOT_STORED
 from orbit_net._transports.raft.system.state import MAX_RESULT
-from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
+from orbit_net.errors import OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence, Set
@@ -27,6 +26,8 @@ _NOT_STORED: Final = (
     "the command with this idempotency key was applied in entry %d, but its result cannot be repeated: return a JSON "
     f"value of at most {MAX_RESULT:,} characters from apply()"
 )
+_CERTAIN: Final = 0.5
+"""The share of a key's time within which a missing receipt is proof. The rest is for the leaders' clocks."""
 
 
 class SystemClient:
@@ -96,11 +97,9 @@ class SystemClient:
 
     async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
         """Have the leader evaluate a request, once system entries are enabled."""
-        data = encode(new_id(), "request", key and key[:3], request)
+        data = encode(new_id(), "request", key, request)
         if len(data) > (limit := self._node.config.core.max_bytes):
             return Outcome(Verdict.TOO_LARGE, too_large(len(data), limit), 0)
-        if key is not None:
-            timeout = _limited(timeout, key)
         outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
         return outcome
 
@@ -122,6 +121,16 @@ class SystemClient:
         """Wait until this member has applied everything that was committed before the call."""
         await self._node.read_index(timeout=timeout)
 
+    async def settle(self, key: IdempotencyKey, sent_at: float, timeout: float) -> Outcome | None:
+        """Return the receipt of a request with an unknown outcome, or None if it has not taken effect."""
+        # Any entry of this member follows the earlier request, if that is applied at all. Every leader draws a token.
+        await self._node.propose_encoded(encode(new_id(), "token", None, None), timeout, forward=self._forward)
+        receipt = self.receipt(key)
+        holds = self.retention() if key.ttl == DEFAULT_TTL else key.ttl / 1_000
+        if receipt is None and anyio.current_time() - sent_at >= _CERTAIN * holds:
+            raise RaftError("the request is not resent, since its idempotency key may have expired")
+        return receipt
+
     def receipt(self, key: IdempotencyKey) -> Outcome | None:
         """Return what a request with this key would get by this member's replica."""
         receipt = self._node.system.receipts.find(key.name, self._key_time())
@@ -140,34 +149,28 @@ class SystemClient:
         node, deadline = self._node, anyio.current_time() + timeout
         await self._enable(deadline)
         doubt: OutcomeUnknown | None = None
+        sent_at = anyio.current_time()
         while True:
-            request = encode(new_id(), "command", key[:3], command.decode())
-            sent_at = anyio.current_time()
             try:
-                applied = await node.propose_encoded(request, _limited(timeout, key), forward=self._forward)
+                if doubt is None:
+                    sent_at, request = anyio.current_time(), encode(new_id(), "command", key, command.decode())
+                    outcome = (await node.propose_encoded(request, timeout, forward=self._forward)).result
+                else:
+                    outcome, doubt = await self.settle(key, sent_at, timeout), None
             except (OutcomeUnknown, LeaderNotReady) as error:
-                if isinstance(error, OutcomeUnknown):
-                    doubt, key = error, key.in_doubt(sent_at)
-                timeout = deadline - anyio.current_time() - node.config.tick
-                if timeout <= 0 or node.started().stopped:
+                if doubt is None and isinstance(error, OutcomeUnknown):
+                    doubt = error
+                if deadline - anyio.current_time() <= node.config.tick or node.started().stopped:
                     raise doubt or ProposalDropped(str(error)) from None
-            except (NotLeader, ProposalDropped) as error:
+            except RaftError as error:
                 if doubt is None:
                     raise
                 raise doubt from error
-            else:  # also a refusal is final: its entry follows those of the earlier copies
-                return _first_result(applied.result)
+            else:
+                if outcome is not None:
+                    return _first_result(outcome)
             await anyio.sleep(node.config.tick)
-
-
-def _limited(timeout: float, key: IdempotencyKey) -> float:
-    """Return the timeout of an attempt. Raises :class:`ProposalDropped` if its key may not outlast it."""
-    if key.resend_until == inf:
-        return timeout
-    left = _left(key.resend_until)
-    if not left:
-        raise ProposalDropped(NOT_RESENT)
-    return min(timeout, left)
+            timeout = max(_left(deadline), node.config.tick)
 
 
 def _first_result(outcome: Outcome) -> Applied:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import anyio
 
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_own_json, write_exact_keys
-from orbit_net._transports.common.idempotency import NOT_RESENT, SORTED_JSON, digest, key_for
+from orbit_net._transports.common.idempotency import SORTED_JSON, digest, key_for
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator
@@ -32,7 +31,6 @@ from orbit_net.errors import (
     ConfigurationError,
     OrbitError,
     OutcomeUnknown,
-    ProposalDropped,
     TransactionAborted,
     TransactionInDoubt,
     TransactionRefused,
@@ -74,6 +72,8 @@ class GroupAttempts(Attempts):
         self._name, self._ttl = name, ttl
         self._doubt: TransactionInDoubt | None = None
         """Set while an attempt may yet commit."""
+        self._sent_at = self._start
+        """The start of that attempt."""
         self._request = ""
         """The digest of a function's request."""
 
@@ -150,7 +150,6 @@ class GroupAttempts(Attempts):
             raise (in_doubt(error) if isinstance(error, OutcomeUnknown) else unavailable(error)) from error
         finally:
             engine.submitted -= 1
-        self._end_doubt()  # this entry follows those of earlier attempts
         _raise_unless_committed(outcome)
         return states_in(outcome.result, actors)
 
@@ -169,22 +168,29 @@ class GroupAttempts(Attempts):
             raise self._doubt from error
 
     async def _resending(self, once: Callable[[Attempt], Awaitable[T]], attempt: Attempt) -> T:
-        """Run an attempt. The key makes it safe to repeat one whose outcome is unknown, for as long as it holds."""
-        assert self._key is not None
-        started = anyio.current_time()
-        if started >= self._key.resend_until:
-            raise ProposalDropped(NOT_RESENT)
+        """Run an attempt, once the key has shown that no earlier one has committed."""
+        if self._doubt is not None:
+            await self._end_doubt(attempt)
+        self._sent_at = anyio.current_time()
         try:
             return await once(attempt)
         except TransactionInDoubt as error:
             if not attempt.is_committing:
                 raise
-            self._doubt, self._key = error, self._key.in_doubt(started)
+            self._doubt = error
             raise TransactionAborted(str(error), retryable=True) from error
 
-    def _end_doubt(self) -> None:
-        if self._doubt is not None and self._key is not None:
-            self._doubt, self._key = None, self._key._replace(resend_until=inf)
+    async def _end_doubt(self, attempt: Attempt) -> None:
+        assert self._key is not None
+        attempt.is_committing = True
+        try:
+            receipt = await self._actors.group.settle(self._key, self._sent_at, attempt.wait_limit(self._timeout))
+        except OrbitError as error:
+            raise unavailable(error) from error
+        self._doubt = None
+        if receipt is not None:
+            _raise_unless_committed(receipt)
+        attempt.is_committing = False
 
     async def _in_transaction(self, work: Callable[[OpenTransaction], Awaitable[T]], attempt: Attempt) -> T:
         key = self._key
@@ -194,7 +200,6 @@ class GroupAttempts(Attempts):
         attempt.is_committing = True
         await self._actors.catch_up((), attempt.wait_limit(self._timeout))
         if (receipt := self._actors.group.receipt(key)) is not None:
-            self._end_doubt()
             _raise_unless_committed(receipt)
         attempt.is_committing = False
         try:
@@ -213,7 +218,6 @@ class GroupAttempts(Attempts):
         except OrbitError as error:
             attempt.is_committing = True  # so it is repeated, like a commit whose outcome is unknown
             raise in_doubt(error) from error
-        self._end_doubt()
         if outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED):
             _raise_unless_committed(outcome)
 

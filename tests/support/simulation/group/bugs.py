@@ -65,9 +65,7 @@ BUGS = {
     "no key expires while the group is stopped": Bug(
         KeyClock, "estimate", "min(self._walls.values()) - lag", "-1e15", seed=3
     ),
-    "a transaction is resent after its key has expired": Bug(
-        GroupAttempts, "_resending", "self._key.in_doubt(started)", "self._key", seed=5
-    ),
+    "a transaction is resent after its key has expired": Bug(SystemClient, "settle", "_CERTAIN * holds", "1e9", seed=5),
     # --- mixed transactions
     "a commit ignores the coordinator's epoch": Bug(
         Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False", seed=97

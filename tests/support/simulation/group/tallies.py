@@ -94,8 +94,7 @@ class Tallies:
         self._expected.append(_Expectation(request, ttl=ttl))
         member = self._random.choice(self._cluster.voters)
         self._clients.start_call(request, work, member)
-        if ttl == _BRIEF:
-            self._cluster.faults.hide_outcome(member.host)
+        self._cluster.faults.hide_outcome(member.host)
         if self._random.random() < 0.5:
             self._cluster.world.after(self._random.uniform(0, 1.5 * ttl), self._clients.start_call, request, work)
 
