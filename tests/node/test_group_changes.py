@@ -133,3 +133,11 @@ async def test_leader_that_cannot_take_a_forwarded_change_is_named_and_takes_a_n
         assert raised.value.leader_id == NodeId("b")
         await bare.raft.transfer_leadership("a")
         await until(a.raft.is_leader)
+
+
+async def test_node_with_an_empty_address_is_refused_and_leaves_no_learner(tmp_path):
+    async with bank(tmp_path) as nodes:
+        for node in nodes.nodes.values():
+            with pytest.raises(ConfigurationError, match="cannot add default:z: its address is empty"):
+                await node.raft.add_node("z", "")
+        assert not nodes.nodes[await nodes.leader()].raft.status().membership.learners

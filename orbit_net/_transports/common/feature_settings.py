@@ -84,7 +84,8 @@ class RaftConfig:
         tick: Resolution of both timers. Followers learn of a commit within two ticks.
         snapshot_threshold: Applied entries after which the log is compacted; 64 MiB of entries also trigger it. Half of
             them are kept, so that a slightly lagging member needs no snapshot.
-        max_snapshot: Maximum size of a received snapshot, in bytes.
+        max_snapshot: Maximum size of a received snapshot, in bytes. By default 45 % of the free disk space, since a
+            member needs room for two copies, and at least 1 GiB.
         proposal_timeout: Default timeout of proposals and reads.
         trusted: Orbit-RS nodes that are known to persist their log and votes, and so count towards a quorum. Listing
             one that does not can lose acknowledged writes.
@@ -99,7 +100,7 @@ class RaftConfig:
     heartbeat_interval: Seconds = seconds(0.05)
     tick: Seconds = seconds(0.01)
     snapshot_threshold: int = 10_000
-    max_snapshot: int = 1_073_741_824
+    max_snapshot: int | None = None
     proposal_timeout: Seconds = seconds(5.0)
     trusted: Collection[NodeId] = ()
     core: CoreConfig = field(default_factory=CoreConfig)
@@ -117,7 +118,9 @@ class RaftConfig:
                 f"invalid RaftConfig: tick {self.tick:g}, heartbeat_interval {self.heartbeat_interval:g} and "
                 f"election_timeout {low:g}–{high:g} must be in increasing order"
             )
-        wholes(self, "snapshot_threshold", "max_snapshot", "max_idempotency_keys")
+        wholes(self, "snapshot_threshold", "max_idempotency_keys")
+        if self.max_snapshot is not None:
+            wholes(self, "max_snapshot")
         given: Any = self.trusted
         if not isinstance(given, Collection) or not all(isinstance(node, NodeId) for node in given):
             raise invalid_argument("RaftConfig.trusted", given, "a collection of NodeId")

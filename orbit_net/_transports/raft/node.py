@@ -645,6 +645,8 @@ class RaftNode:
         self._router.check_address(address)
         if driver.is_leader and name not in driver.core.log.membership.members:
             self._check_may_grow(node_id)
+            if not address and self._router.without_address([name]):
+                raise ConfigurationError(f"cannot add {node_id}: its address is empty; pass one, such as 'host:port'")
 
         def learner_step(now: Membership) -> Membership:
             if name in now.voters:

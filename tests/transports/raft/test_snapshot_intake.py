@@ -4,6 +4,7 @@ import os
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -196,7 +197,22 @@ def test_received_snapshot_supports_concurrent_readers(tmp_path):
         assert f" {size + 10} bytes" in repr(state)
 
 
-def test_max_snapshot_defaults_to_one_gib_and_rejects_zero():
-    assert RaftConfig().max_snapshot == 2**30
+@pytest.mark.parametrize(("mebibytes", "is_installed"), [(4, True), (6, False)])
+async def test_default_limit_leaves_room_on_the_disk_for_two_copies(tmp_path, monkeypatch, mebibytes, is_installed):
+    monkeypatch.setattr(snapshot_intake, "_MIN_LIMIT", MIB)
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=8 * MIB if is_installed else 4 * MIB))
+    async with node(tmp_path) as (member, stub, options):
+        padding = [SnapshotChunkProto(data=b" " * (MIB // 2))] * 2 * mebibytes
+        call = stub.install_snapshot([head(9), *padding, SnapshotChunkProto(data=b'{"y": 2}')], **options)
+        if is_installed:
+            await call
+            await until(lambda: member.store.values == {"y": 2})
+        else:
+            with pytest.raises(RpcError, match="free disk space on its receiver"):
+                await call
+            assert member.store.values == {"x": 1}
+
+
+def test_max_snapshot_rejects_zero():
     with pytest.raises(ConfigurationError, match="max_snapshot is 0"):
         RaftConfig(max_snapshot=0)

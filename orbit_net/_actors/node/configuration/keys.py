@@ -134,7 +134,7 @@ _OF_PARTS: Final[Mapping[str, Mapping[str, tuple[ValueKind, str]]]] = {
         "heartbeat_interval": (_TIME, "interval between a leader's heartbeats"),
         "tick": (_TIME, "resolution of the election and heartbeat timers"),
         "snapshot_threshold": (Count(), "entries after which the log is compacted"),
-        "max_snapshot": (Bytes(), "maximum size of a snapshot received from another node"),
+        "max_snapshot": (Bytes(), "maximum size of a received snapshot; default: 45 % of the free disk, or 1 GiB"),
         "proposal_timeout": (_TIME, "default timeout of a proposal"),
         "forward": (Flag(), "send the proposals and reads of `node.raft` to the leader"),
         "max_idempotency_keys": (Count(), "idempotency keys of `node.raft` that the group retains"),

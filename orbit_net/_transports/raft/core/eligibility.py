@@ -70,11 +70,12 @@ class QuorumEligibility:
         return keeps
 
     def weigh(self, votes: Mapping[str, bool], voters: Set[str]) -> Mapping[str, bool]:
-        """Return the votes that count. A newcomer's vote counts only if all ``voters`` grant theirs.
+        """Return the votes that count. A newcomer's vote counts only if all ``voters`` with a log grant theirs.
 
-        A unanimous vote is safe to accept, because no voter has a better log. ``candidacy`` covers later voters.
+        A unanimous vote is safe to accept, because no voter has a better log. ``candidacy`` covers later voters. A
+        logless voter has helped to commit nothing, so it is not awaited. The others must still be a majority of all.
         """
-        if not self.newcomers or all(votes.get(voter) for voter in voters):
+        if not self.newcomers or all(votes.get(voter) or voter in self.logless for voter in voters):
             return votes
         return {voter: granted for voter, granted in votes.items() if not granted or voter not in self.newcomers}
 

@@ -668,7 +668,7 @@ class RaftCore:
     def _on_vote_response(self, response: VoteResponse) -> None:
         self._learn(response)
         if not self.eligibility.counts(response):
-            if self.role in _CAMPAIGNING and not self.log.last_index:  # the founding may have waited for this response
+            if self.role in _CAMPAIGNING:  # a founding or a unanimous vote may have waited for this response
                 self._tally()
             return
         asked = Role.PRE_CANDIDATE if response.pre_vote else Role.CANDIDATE

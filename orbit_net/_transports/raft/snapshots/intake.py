@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import shutil
 from contextlib import contextmanager
 from dataclasses import replace
+from tempfile import gettempdir
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -26,6 +28,10 @@ _log: Final = logging.getLogger("orbit_net.raft")
 
 _SILENCE: Final = 10.0
 """Seconds without a chunk after which the transfer is aborted, so that another leader can send its snapshot."""
+_DISK_SHARE: Final = 0.45
+"""The share of the free space that a snapshot may take by default. It is on disk twice, as the temporary file and in
+the storage, and must then leave room for the log."""
+_MIN_LIMIT: Final = 1_073_741_824
 
 
 class _ReportedState:
@@ -49,9 +55,12 @@ def with_progress(snapshot: Snapshot, report: Callable[[], None]) -> Snapshot:
 
 
 class SnapshotIntake:
-    """Receives snapshots of up to ``limit`` bytes into temporary files in ``directory``."""
+    """Receives snapshots of up to ``limit`` bytes into temporary files in ``directory``.
 
-    def __init__(self, limit: int, directory: Path | None) -> None:
+    Without a limit, the free space there determines it for each transfer.
+    """
+
+    def __init__(self, limit: int | None, directory: Path | None) -> None:
         self._limit = limit
         self._directory = directory
         self._busy = False
@@ -76,10 +85,14 @@ class SnapshotIntake:
         """
         state, unwritten = Spool(self._directory), bytearray()
         try:
+            limit = self._limit or _MIN_LIMIT
             while chunk is not None and wanted():
                 unwritten += chunk.data
-                if state.size + len(unwritten) > self._limit:
-                    text = f"the snapshot exceeds {self._limit} bytes (raft.max_snapshot)"
+                size = state.size + len(unwritten)
+                if size > limit and self._limit is None:
+                    limit = max(limit, await run_to_completion(self._disk_limit, state.size))
+                if size > limit:
+                    text = f"the snapshot exceeds {limit} bytes: free disk space on its receiver, or raise max_snapshot"
                     raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
                 chunk = await _next(chunks)
                 if chunk is None or len(unwritten) >= PIECE:  # a switch to a thread costs more than a small chunk
@@ -93,6 +106,11 @@ class SnapshotIntake:
             state.close()
             raise
         return state
+
+    def _disk_limit(self, written: int) -> int:
+        """Return the default limit for a transfer that has already written so many bytes. Blocks."""
+        free = shutil.disk_usage(self._directory or gettempdir()).free
+        return int(_DISK_SHARE * (free + written))
 
     def __repr__(self) -> str:
         return f"<SnapshotIntake {'busy' if self._busy else 'idle'}>"
