@@ -27,6 +27,14 @@ SECTIONS = {
     for section in PAGE.split("\n## ")[1:]
 }
 PROCEDURES = {}
+ACCOUNT = """
+class Account:
+    def initial(self, actor):
+        return 100
+
+    def apply(self, balance, operation):
+        return balance + operation.operation_data
+"""
 
 
 def procedure(title):
@@ -72,8 +80,8 @@ class Operator:
     def ask(self, command, name, arguments=""):
         return self.run(f"orbit-net {command} --plaintext --as-node {name} {self._addresses[name]} {arguments}")
 
-    def start(self, name):
-        process = subprocess.Popen([sys.executable, "app.py"], cwd=self.folder, env={**self._environment, "NODE": name})
+    def start(self, name, program="app.py"):
+        process = subprocess.Popen([sys.executable, program], cwd=self.folder, env={**self._environment, "NODE": name})
         self.nodes[name] = self._cleanup.enter_context(process)
         self._cleanup.callback(process.kill)
 
@@ -178,6 +186,26 @@ def grow(operator):
     operator.lose_disk("a")
     operator.start("a")
     operator.run("until orbit-net health --plaintext 10.0.0.1:7300 --service readiness; do sleep 1; done")
+
+
+@procedure("Add a state machine")
+def add_state_machine(operator):
+    for name in "abc":
+        operator.lose_disk(name)
+    operator.values.clear()
+    app = operator.folder / "app.py"
+    program = ACCOUNT + app.read_text("utf-8").replace("security=", "participants={'Account': Account()}, security=")
+    app.write_text(program, "utf-8")
+    (operator.folder / "earlier.py").write_text(program.replace("state_machine=KeyValueStore(), ", ""), "utf-8")
+    for name in "abc":
+        operator.start(name, "earlier.py")
+    operator.run(SECTIONS["Deploy"][5])
+    for name in "abc":
+        operator.stop(name)
+        operator.next(2)
+        if name == "a":
+            with pytest.raises(RuntimeError, match="none on default:b, default:c"):
+                operator.ask("kv put", "a", "early 1")
 
 
 def test_each_section_with_commands_has_a_procedure():

@@ -8,6 +8,7 @@ from orbit_net.interceptors import BearerAuthentication
 from orbit_net.model import NodeId
 from orbit_net.raft import DurableStorage, KeyValueStore, NodeLeave, RaftMember, ReplicatedKeyValue
 from support.embedded_nodes import member, peers_named, running, secret
+from support.replicated_nodes import bank
 from support.settle import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]

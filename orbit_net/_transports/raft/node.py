@@ -38,7 +38,9 @@ from orbit_net._transports.raft.events.notifications import FORMER_VOTERS, State
 from orbit_net._transports.raft.events.notifier import EventNotifier
 from orbit_net._transports.raft.forwarding.forwarder import Forwarder
 from orbit_net._transports.raft.forwarding.intake import ForwardIntake
+from orbit_net._transports.raft.forwarding.reachability import LeaderReachability
 from orbit_net._transports.raft.members.address_hints import warn_of_unshared_addresses, with_hints
+from orbit_net._transports.raft.members.machine_check import MachineCheck
 from orbit_net._transports.raft.members.member_check import MemberCheck
 from orbit_net._transports.raft.members.promotion import PromotionCheck
 from orbit_net._transports.raft.members.removal import RemovalCheck
@@ -204,7 +206,7 @@ class RaftNode:
     """The implementation of ``RaftConsensus``, and the receiver of its transport.
 
     Attributes:
-        driver: None until the node has started, as is ``transport``.
+        driver: None until the node has started, as are ``transport`` and ``reachability``.
         checks_members: Whether ``cluster_nodes`` is compared with the stored members. Clear it before the start.
         witnesses: For a node that lists no other voter: the peers that the caller queries before this node may found
             a group. Set it before the start, and clear ``core.bootstrap.is_held`` once they have all responded.
@@ -241,7 +243,8 @@ class RaftNode:
         self.storage: Storage = MemoryStorage() if storage is None else storage
         self.key_clock = KeyClock()
         self.system = SystemState(config.max_idempotency_keys, self._on_receipt)
-        self.support = MemberSupport(str(node_id), self.key_clock)
+        machines = MachineCheck(str(node_id), has_machine=state_machine is not None)
+        self.support = MemberSupport(str(node_id), self.key_clock, machines)
         self.evaluator = Evaluator(self.system, self.key_clock)
         self.evaluator.objection = lambda: self.support.objection(self.started().core.log.membership.members)
         self.replies = ReplyRouter()
@@ -250,6 +253,7 @@ class RaftNode:
         self.events = EventNotifier(node_id, handlers)
         self.driver: Driver | None = None
         self.transport: MessageTransport | None = None
+        self.reachability: LeaderReachability | None = None
         self.checks_members = True
         self.changes: GroupChanges = self
         self.witnesses: Collection[NodeId] | None = None
@@ -315,6 +319,7 @@ class RaftNode:
             self.state_machine,
             self.config,
             evaluator=self.evaluator,
+            machines=self.support.machines,
             record=record,
             initial_state=initial_state,
             send=router.send,
@@ -324,9 +329,12 @@ class RaftNode:
         self.driver.outcomes.send = getattr(transport, "_query_outcome", None)
         self.driver.outcomes.remember(conflict)
         self.transport = sender
+        reachability = self.reachability = LeaderReachability(self.driver, self.config.election_timeout[1])
         if self.config.forward:
             intake = self._forward_intake = ForwardIntake(self.driver)
-            self._forwarder = Forwarder(self.driver, intake, transport, self.config, self._election_remedy)
+            self._forwarder = Forwarder(
+                self.driver, intake, reachability, transport, self.config, self._election_remedy
+            )
         self.recognition.begin(self.driver, router.reaches)
         if self._has_only_calls:
             core.cluster_id.may_generate = False
@@ -798,6 +806,12 @@ class RaftNode:
         if self._forward_intake is None:  # created on first use, because it runs after every turn
             self._forward_intake = ForwardIntake(self.started())
         self._forward_intake.receive(request, reply)
+        assert self.reachability is not None
+        self.reachability.record_success()
+
+    def is_leader_unreachable(self) -> bool:
+        """Return whether this node keeps failing to forward requests, which its responses then report."""
+        return self.reachability is not None and self.reachability.is_leader_unreachable()
 
     def receive_query(self, query: OutcomeQuery, reply: Callable[[OutcomeReport], None]) -> None:
         """Queue an authenticated node's query about the outcome of an entry."""
@@ -807,6 +821,7 @@ class RaftNode:
         """Report that messages to ``node`` were lost. Called by the transport."""
         if self.driver is not None:
             self.driver.report_unreachable(node)
+            self.support.machines.report_unreachable(node)
 
     def snapshot_travels(self, node: str) -> None:
         """Report that a snapshot is still being sent to ``node``. Called by the transport."""

@@ -127,13 +127,13 @@ class RaftService(RaftConsensusBase):
     async def exchange(self, stream: ServerStream[PeerMessageProto, PeerMessageProto]) -> None:
         """Receive a stream of Raft messages from one peer, until the peer ends it or the server shuts down."""
         require_own_server(stream)
-        replies = ReplyQueue()
+        replies = ReplyQueue(self._raft.is_leader_unreachable)
         sender: str | None = None
         asking: str | None = None
         refusal: BaseException | None = None
         self._recognition.limit(stream)
         try:
-            await stream.send_initial_metadata(metadata=own_report())
+            await stream.send_initial_metadata(metadata=own_report(self._raft.support))
             async with anyio.create_task_group() as tasks:
                 end_last(stream, tasks.cancel_scope.cancel)  # the other calls may be waiting for entries
                 tasks.start_soon(replies.send_all, stream)

@@ -211,7 +211,9 @@ def test_raft_requests_fail_naming_members_without_a_durable_log_if_quorum_is_im
 
 
 @pytest.mark.parametrize("order", ["bx", "xb"])
-@pytest.mark.parametrize(("members", "role"), [("abx", Role.LEADER), ("abcx", Role.CANDIDATE), ("abxy", Role.CANDIDATE)])
+@pytest.mark.parametrize(
+    ("members", "role"), [("abx", Role.LEADER), ("abcx", Role.CANDIDATE), ("abxy", Role.CANDIDATE)]
+)
 def test_unanimous_vote_with_a_newcomer_needs_all_members_with_a_log_to_be_a_majority(members, role, order):
     a = Node("a", Membership.of(members), CONFIG, [Entry(1, 1, b"1")], term=1)
     step(a, TimeoutNow(1, "a", "a"))

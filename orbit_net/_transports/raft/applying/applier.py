@@ -35,7 +35,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateL
 from orbit_net._base.validation import shown
 from orbit_net._transports.raft.applying.carried_log import CarriedLog, replaying
 from orbit_net._transports.raft.applying.replay import Replay, changed_outcome
-from orbit_net._transports.raft.commands import decode_command
+from orbit_net._transports.raft.commands import UserCommand, decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
 from orbit_net._transports.raft.core.outcomes import Verdict
 from orbit_net._transports.raft.state_machine import companion_of_apply, is_incremental
@@ -102,6 +102,8 @@ class Applier:
         """Whether work is pending."""
         self.grown = 0
         """Total bytes of applied commands."""
+        self.has_had_command = False
+        """Whether the state machine has been given a ``UserCommand`` in this run."""
         self.failure: Exception | None = None
         """The exception of the entry after ``index``, until it is checked and stored."""
         self.is_waiting = False
@@ -374,6 +376,8 @@ class Applier:
                     return outcome
                 self._keyed, data = outcome, outcome.command
             command = decode_command(data)
+            if type(command) is UserCommand:
+                self.has_had_command = True
             if self._stepwise is None:
                 result = self._machine.apply(entry.index, command)
                 # A wrapper may hide an async apply. Any other coroutine is a result, for the proposer to await.

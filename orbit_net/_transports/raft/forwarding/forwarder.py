@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.feature_settings import RaftConfig
     from orbit_net._transports.raft.forwarding.intake import ForwardIntake
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest, ForwardResponse
+    from orbit_net._transports.raft.forwarding.reachability import LeaderReachability
     from orbit_net._transports.raft.running.driver import Driver
 
 
@@ -52,12 +53,14 @@ class Forwarder:
         self,
         driver: Driver,
         intake: ForwardIntake,
+        reachability: LeaderReachability,
         transport: object,
         config: RaftConfig,
         election_remedy: Callable[[], str],
     ) -> None:
         self._driver = driver
         self._intake = intake
+        self._reachability = reachability
         self._election_remedy = election_remedy
         self._transport_name = type(transport).__name__
         self._send: Callable[[ForwardRequest, Forwarder], None] | None = getattr(transport, "_forward_to_leader", None)
@@ -132,7 +135,7 @@ class Forwarder:
 
     def _dispatch(self, request: ForwardRequest) -> None:
         if request.target == request.sender:
-            self._intake.receive(request, self.receive)
+            self._intake.receive(request, self._take_response)
         elif self._send is not None:
             self._send(request, self)
         else:
@@ -140,10 +143,16 @@ class Forwarder:
             self.link_failed(request.term, reason, is_refusal=True)
 
     def receive(self, response: ForwardResponse) -> None:
-        """Process the leader's response."""
+        """Process the response of a leader on another node."""
+        self._reachability.record_success()
+        self._take_response(response)
+
+    def _take_response(self, response: ForwardResponse) -> None:
         self._core.receive(response, self._driver.timers.now())
         self.poll()
 
     def link_failed(self, term: int, reason: str, *, is_refusal: bool) -> None:
         """Report that the connection to the leader of ``term`` has failed, or that the leader refuses it."""
+        if not is_refusal:
+            self._reachability.record_failure(term)
         self._core.link_failed(term, reason, self._driver.timers.now(), is_refusal=is_refusal)

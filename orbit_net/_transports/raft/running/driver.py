@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
     from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.raft import RaftCore
+    from orbit_net._transports.raft.members.machine_check import MachineCheck
     from orbit_net._transports.raft.running.node_stats import NodeReport
     from orbit_net._transports.raft.state_machine import AnyStateMachine
     from orbit_net._transports.raft.storage.memory import Storage
@@ -82,6 +83,7 @@ class Driver:
         config: RaftConfig,
         *,
         evaluator: Evaluator,
+        machines: MachineCheck,
         record: OutcomeRecord | None,
         initial_state: Iterable[bytes],
         send: Callable[[Message], None],
@@ -103,6 +105,7 @@ class Driver:
             self.outcomes.history.load(record)
         self.recorder = OutcomeRecorder(self.outcomes.history, core.log, storage, self._writer, is_enabled=has_machine)
         self._evaluator = evaluator
+        self._machines = machines
         self._applier = Applier(
             state_machine,
             evaluator.state,
@@ -182,6 +185,8 @@ class Driver:
 
     def append(self, command: bytes, context: Context = ()) -> int:
         """Append a command to the leader's log inside a turn, and return its index. Raises like the core's method."""
+        if not self._applier.has_had_command and self.is_leader:
+            self._machines.check(command, self.core.log.membership.members)
         if command.startswith(MARK):
             return self._evaluator.append(self.core, self._applier.index, command, _now(), context)
         return self.core.propose(command, timestamp=_now(), context=context)

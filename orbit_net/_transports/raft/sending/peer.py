@@ -233,7 +233,8 @@ class RaftPeer:
         """Run one stream. Returns True if it must be replaced, because the cluster ID that it presents is outdated."""
         failures: list[OrbitError] = []
         proven, is_outdated, metadata = False, False, self._metadata()
-        async with stub.exchange(metadata={**metadata, **own_report()}) as stream:
+        report = own_report(getattr(self._receiver, "support", None))
+        async with stub.exchange(metadata={**metadata, **report}) as stream:
             stream.batch_writes = True
 
             async def receive() -> None:
@@ -251,6 +252,8 @@ class RaftPeer:
                     if message.sender != self.peer:  # checked inline: this is the hot path
                         self._check(message)
                     self._receiver.receive(message)
+                    if answer.leader_unreachable:
+                        self._report_unreachable_leader(message.term)
 
             async def send() -> None:
                 nonlocal is_outdated
@@ -279,6 +282,10 @@ class RaftPeer:
         if failures:
             raise failures[0]
         return is_outdated
+
+    def _report_unreachable_leader(self, term: int) -> None:
+        if (reachability := getattr(self._receiver, "reachability", None)) is not None:
+            reachability.receive_report(self.peer, term)
 
     def _check(self, answer: Message) -> Message:
         if answer.sender != self.peer:  # the address now belongs to another node, or the peer is forging responses

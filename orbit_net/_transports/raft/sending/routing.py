@@ -137,9 +137,13 @@ _LIMIT: Final = 256
 
 
 class ReplyQueue:
-    """A bounded queue of responses for one incoming ``Exchange`` stream. It drops responses when full."""
+    """A bounded queue of responses for one incoming ``Exchange`` stream. It drops responses when full.
 
-    def __init__(self) -> None:
+    Each response is flagged while ``is_leader_unreachable`` returns True.
+    """
+
+    def __init__(self, is_leader_unreachable: Callable[[], bool] = lambda: False) -> None:
+        self._is_leader_unreachable = is_leader_unreachable
         self._queue: deque[Message | ForwardResponse | OutcomeReport] = deque()
         self._more = LoneSignal()
 
@@ -155,7 +159,10 @@ class ReplyQueue:
         stream.batch_writes = True
         while True:
             while self._queue:
-                await stream.send_message(message_to_proto(self._queue.popleft()))
+                response = message_to_proto(self._queue.popleft())
+                if self._is_leader_unreachable():
+                    response.leader_unreachable = True
+                await stream.send_message(response)
             await self._more.wait()
 
 

@@ -54,6 +54,11 @@ def decode(data: bytes) -> list[Any]:
     return fields[1:]
 
 
+def is_keyed_command(request: bytes) -> bool:
+    """Return whether a system request carries a command for the state machine."""
+    return request.startswith(b'","command"', _ID_END)
+
+
 def identity_of(command: bytes) -> bytes:
     """Return what a proposed command has in common with its entry: the ID of a system request, or else all of it."""
     return command[:_ID_END] if command.startswith(MARK) else command

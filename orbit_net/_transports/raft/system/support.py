@@ -1,6 +1,7 @@
 """Tracks which members can apply system entries. One that cannot would pass them to its state machine.
 
-Over gRPC, both ends of an ``Exchange`` stream report that in their metadata, together with their wall clock.
+Over gRPC, both ends of an ``Exchange`` stream report that in their metadata, together with their wall clock and
+whether they lack a state machine.
 """
 
 from __future__ import annotations
@@ -13,22 +14,28 @@ from orbit_net._transports.raft.system.clock import wall_time
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from orbit_net._transports.raft.members.machine_check import MachineCheck
     from orbit_net._transports.raft.system.clock import KeyClock
 
 _FORMAT: Final = "orbit-raft-system-format"
 _CLOCK: Final = "orbit-raft-clock"
+_NO_MACHINE: Final = "orbit-raft-no-state-machine"
 _TIME: Final = re.compile(r"[0-9]{1,15}")
 
 
-def own_report() -> dict[str, str]:
-    """Return the metadata for a stream that is being opened."""
-    return {_FORMAT: "1", _CLOCK: str(wall_time())}
+def own_report(support: MemberSupport | None = None) -> dict[str, str]:
+    """Return the metadata for a stream that the node with ``support`` is opening."""
+    report = {_FORMAT: "1", _CLOCK: str(wall_time())}
+    if support is not None and not support.machines.has_machine:
+        report[_NO_MACHINE] = "1"
+    return report
 
 
 class MemberSupport:
     """The latest reports of the peers of ``node``. Without ``is_reported``, all are taken as current."""
 
-    def __init__(self, node: str, clock: KeyClock) -> None:
+    def __init__(self, node: str, clock: KeyClock, machines: MachineCheck) -> None:
+        self.machines = machines
         self._clock = clock
         self.is_reported = False
         self._supports = {node: True}
@@ -36,6 +43,7 @@ class MemberSupport:
     def report(self, member: str, metadata: Mapping[str, Any]) -> None:
         """Record the metadata of a member's stream."""
         self._supports[member] = _FORMAT in metadata
+        self.machines.report(member, has_machine=_NO_MACHINE not in metadata)
         if _TIME.fullmatch(wall := metadata.get(_CLOCK, "")):
             self._clock.report(member, int(wall))
 
