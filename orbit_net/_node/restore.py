@@ -1,7 +1,7 @@
 """Restores an embedded node's part of a backup into its empty folder. Blocking.
 
-The IDs of the new vote logs and of the new group follow from the backup and ``bump`` alone. So nodes that are restored
-separately form one cluster, and they refuse a host that was left out, or that still has its old folder.
+The IDs of the new vote logs, and the first ID of the new group, follow from the backup and ``bump`` alone. So nodes
+that are restored separately form one cluster. They refuse a host that was left out, or that still has its old folder.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.common.wal.folders import NODE, check_folder
 from orbit_net._transports.raft.core.messages import Snapshot
+from orbit_net._transports.raft.core.restored_id import restored_id
 from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.storage.hosts import GROUP, GROUP_LOG_ID, Host, write_hosts
 from orbit_net._transports.transactions.storage.marks import PINNED, write_mark
@@ -62,10 +63,13 @@ def _prepare(folder: DataFolder) -> None:
         raise StorageError(f"failed to create {folder.path}: {error}") from error
 
 
+def _digest(backup: EmbeddedBackup, bump: int, name: str) -> bytes:
+    return sha256(backup.checksum + f"{bump} {name}".encode()).digest()
+
+
 def _new_id(backup: EmbeddedBackup, bump: int, name: str) -> int:
     """Return a positive number of 63 bits."""
-    digest = sha256(backup.checksum + f"{bump} {name}".encode()).digest()
-    return 1 + (int.from_bytes(digest[:8]) >> 1)
+    return 1 + (int.from_bytes(_digest(backup, bump, name)[:8]) >> 1)
 
 
 class _GivenId(Random):
@@ -99,5 +103,5 @@ def _write_votes(backup: EmbeddedBackup, node: NodeId, path: Path, bump: int) ->
 
 
 def _write_raft(backup: EmbeddedBackup, head: SnapshotHead, node: NodeId, path: Path, bump: int) -> None:
-    members = replace(Membership.of(head.voters), cluster=_new_id(backup, bump, GROUP))
-    write_restored_log(path, node, Snapshot(head.index + bump, head.term + 1, members, backup.snapshot))
+    members = replace(Membership.of(head.voters), cluster=restored_id(_digest(backup, bump, GROUP)))
+    write_restored_log(path, node, Snapshot(head.index + bump, head.term + 1, members, backup.snapshot), bump=bump)

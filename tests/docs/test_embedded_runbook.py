@@ -167,6 +167,23 @@ def restore(operator):
     operator.run(SECTIONS["Deploy"][1])  # without the node that was removed
     operator.next(7)
     assert operator.ask("kv get", "a", f"check/{len(operator.values)}") == ""
+    operator.ask("kv put", "a", "check/mistake 1")
+    restore_again_and_miss_a_node(operator)
+
+
+def restore_again_and_miss_a_node(operator):
+    *restores, _, _, _, wait = SECTIONS["Restore"]
+    operator.stop("c")
+    for name, command in zip("ab", restores, strict=False):
+        operator.lose_disk(name)
+        operator.run(command)
+    for name in "abc":
+        operator.start(name)
+    assert operator.nodes["c"].wait(4 * HANG) != 0
+    operator.lose_disk("c")
+    operator.run(restores[-1])
+    operator.start("c")
+    operator.run(wait)
 
 
 @procedure("Grow from one node")

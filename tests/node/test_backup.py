@@ -2,13 +2,19 @@
 
 import json
 import shutil
+import time
+from contextlib import suppress
 from itertools import count
 
 import anyio
 import pytest
 
-from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net._actors.node.backup.recovery import force_new_cluster
+from orbit_net._transports.transactions.transaction_id import is_of_other_group
+from orbit_net.errors import ConfigurationError, RaftError, StorageError
+from orbit_net.keyspace import Keyspace
 from orbit_net.model import AddressableReference, NodeId
+from orbit_net.node import NodeConfig, NodeSettings
 from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
 from orbit_net.status import Status
 from orbit_net.transactions import TransactionId, TransactionOperation
@@ -192,25 +198,65 @@ async def test_host_that_is_not_restored_is_refused(cli, restore, tmp_path):
         assert await nodes.read("a", SAFE, TILL) == [70, 130]
 
 
-@pytest.mark.parametrize("again", ["a", "ab"])
-async def test_nodes_that_are_restored_again_follow_those_that_have_kept_their_folders(
-    cli, restore, tmp_path, caplog, again
-):
+async def test_second_restore_refuses_the_voter_that_has_kept_its_folder_from_the_first(cli, restore, tmp_path):
     async with bank(tmp_path) as nodes:
         await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
         await lose_and_restore(nodes, restore, *"abc")
         await nodes.start(*"abc")
         await nodes["a"].transact(transfer(30))
-        await nodes.read("c", ANN)
-        for name in again:
-            await nodes.destroy(name)
-            await restore(name)
-        if again == "ab":
+        assert await nodes.read("c", ANN) == [70]
+        await nodes.stop("c")
+        await lose_and_restore(nodes, restore, "a", "b")
+        await nodes.start(*"abc", wait=False)
+        with pytest.raises(RaftError, match="cluster ID mismatch"):
+            await nodes.nodes["c"].raft.wait_stopped()
+        with suppress(RaftError):
             await nodes.stop("c")
-            await nodes.start(*again, wait=False)
-            await until(lambda: "only if all voters respond: waiting for default:c" in caplog.text)
-        await nodes.start("c" if again == "ab" else "a")
-        assert [await nodes.read(name, ANN) for name in "abc"] == [[70]] * 3
+        shutil.rmtree(tmp_path / "c")
+        await restore("c")
+        await nodes.start("c")
+        assert [await nodes.read(name, ANN) for name in "abc"] == [[100]] * 3
+
+
+async def test_transaction_at_the_start_of_a_restored_group_names_its_final_cluster_id(cli, restore, tmp_path):
+    async with bank(tmp_path) as nodes:
+        await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
+        await lose_and_restore(nodes, restore, *"abc")
+        await nodes.start(*"abc", wait=False)
+        identity = await nodes["a"].begin_transaction()
+        await nodes["a"].transact(transfer(30))
+        assert not is_of_other_group(identity, nodes.nodes["a"].raft.status().membership.cluster)
+
+
+async def test_restore_raises_the_revision_of_a_key_space(cli, restore, tmp_path):
+    keyspace = Keyspace()
+    async with bank(tmp_path, "a", state_machine=keyspace) as nodes:
+        await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
+        await lose_and_restore(nodes, restore, "a")
+        await nodes.start("a")
+        assert keyspace.revision == 1 + 10**12
+
+
+@pytest.mark.parametrize("command", ["restore", "force-new-cluster"])
+async def test_token_that_is_ahead_of_the_clock_rises_through_a_recovery(cli, restore, tmp_path, monkeypatch, command):
+    async def token():
+        async with ReplicatedKeyValue(nodes.nodes["a"].raft).lock("job") as number:
+            return number
+
+    async with bank(tmp_path, "a", machine=KeyValueStore) as nodes:
+        with monkeypatch.context() as patch:
+            tomorrow = time.time_ns() + 86_400 * 10**9
+            patch.setattr("time.time_ns", lambda: tomorrow)
+            await token()
+        await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
+        earlier = await token()
+        if command == "restore":
+            await lose_and_restore(nodes, restore, "a")
+        else:
+            await nodes.stop()
+            force_new_cluster(NodeConfig(node=NodeSettings(name="a", data=str(tmp_path / "a"))))
+        await nodes.start("a")
+        assert await token() > earlier + 10**11
 
 
 async def test_refused_restore_changes_nothing(cli, restore, tmp_path):

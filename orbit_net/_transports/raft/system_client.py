@@ -44,15 +44,17 @@ class SystemClient:
 
     @property
     def is_usable(self) -> bool:
-        """Whether a leader is known, and system entries are enabled."""
+        """Whether a leader is known, system entries are enabled, and the cluster ID lasts."""
         driver = self._node.driver
-        return driver is not None and driver.core.leader is not None and self._node.system.is_enabled
+        return driver is not None and driver.core.leader is not None and self.cluster_id is not None
 
     @property
     def cluster_id(self) -> int | None:
-        """The cluster ID, once an applied entry shows that it is committed."""
+        """The cluster ID, once an applied entry shows that it is committed. A restored group must have drawn it."""
         driver = self._node.driver
-        return driver.core.cluster_id.number if driver is not None and self._node.system.is_enabled else None
+        if driver is None or not self._node.system.is_enabled:
+            return None
+        return driver.core.cluster_id.lasting(driver.core.term if driver.core.leader else None)
 
     @property
     def voters(self) -> Set[str]:
@@ -66,6 +68,8 @@ class SystemClient:
             if self._node.get_leader() is None:
                 await self._node.wait_leader(timeout)
             await self._enable(deadline)
+            if self.cluster_id is None:
+                await self._node.wait_until(lambda: self.cluster_id is not None, _left(deadline))
         except OutcomeUnknown as error:
             raise ProposalDropped(str(error)) from error
 

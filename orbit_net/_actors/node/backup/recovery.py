@@ -16,24 +16,28 @@ from orbit_net._actors.homes.record import Home, Record
 from orbit_net._actors.homes.store import RecordStore
 from orbit_net._actors.keyspace.core.commands import decode_request, encode_request
 from orbit_net._actors.node.backup.actor_records import prepare_actors
+from orbit_net._actors.node.backup.revisions import bump_revision
 from orbit_net._actors.node.store.record import record_identity
 from orbit_net._operations.backup.raft_log import write_restored_log
+from orbit_net._rpc.codec.steps import drain
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.folders import NODE, check_folder, names_in
 from orbit_net._transports.raft.applying.applier import restoring
 from orbit_net._transports.raft.applying.carried_log import CarriedLog
 from orbit_net._transports.raft.core.log import RaftLog
-from orbit_net._transports.raft.core.messages import Snapshot
+from orbit_net._transports.raft.core.messages import Entry, Snapshot
+from orbit_net._transports.raft.core.restored_id import restored_id
 from orbit_net._transports.raft.snapshots.initial_state import read_initial_state
 from orbit_net._transports.raft.storage.contract import conflict_of
-from orbit_net._transports.raft.system.section import section_of
+from orbit_net._transports.raft.system.entries import LEADERS_ID, MARK, encode
+from orbit_net._transports.raft.system.section import read_section, section_of
 from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.raft.system.tokens import bumped_token
 from orbit_net._transports.transactions.core.records import Kept
 from orbit_net.errors import ConfigurationError, DecodeError, StorageError
 from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId
 from orbit_net.proto.etcdserverpb import LeaseRevokeRequest, PutRequest
-from orbit_net.proto.mvccpb import KeyValue
 from orbit_net.raft import DurableStorage, HardState, Membership
 from orbit_net.transactions import DiskVoteLog
 
@@ -80,12 +84,12 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
                 log.write(batch)  # type: ignore[arg-type]  # the built-in logs accept checkpoint records anywhere
             held = {shard: Home(node, log.log_id, 1) for shard, home in homes.items() if home.node == node}
         if backup.raft is not None:
-            members = replace(Membership.of(map(str, nodes)), cluster=1 + (int.from_bytes(digest[8:16]) >> 1))
+            members = replace(Membership.of(map(str, nodes)), cluster=restored_id(digest[8:]))
             data: Iterable[bytes] = backup.snapshot
             if backup.keyspace is not None:
                 data = chain(section_of(backup.system, has_machine=True), _renewed(backup.keyspace, config, bump))
             snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, data)
-            write_restored_log(folder / "raft", node, snapshot)
+            write_restored_log(folder / "raft", node, snapshot, bump=bump)
         record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
         store.save(Record(fresh=True) if backup.unsharded else record)
     return len(states)
@@ -129,10 +133,7 @@ def _merge(sections: Iterable[Section], shards: frozenset[NodeId]) -> Mapping[Ad
 
 
 def _renewed(keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[bytes]:
-    """Return a snapshot without the old nodes' directory entries, at a higher revision, and compacted there.
-
-    The compaction makes old watchers fail and read again, instead of missing the changes that were rolled back.
-    """
+    """Return a snapshot without the old nodes' directory entries, at a higher revision, and compacted there."""
     prefix = f"{config.directory.prefix}/".encode()
     versions = keyspace.versions
     entries = versions.range(prefix, prefix[:-1] + b"0") if config.directory.kind == "raft" else []
@@ -142,11 +143,7 @@ def _renewed(keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[byte
     for pair in entries:
         if pair.key.removeprefix(prefix).partition(b"/")[2] == b"fence" and (offset := decode_offset(pair.value)):
             keyspace.apply(0, encode_request(PutRequest(key=pair.key, value=b"%d" % max(1, offset - bump))))
-    # Each revision needs a change. This one deletes a key that nobody uses.
-    versions.revision += bump - 1
-    versions.record(KeyValue(key=prefix + b"\0restored", mod_revision=versions.revision + 1))
-    versions.commit()
-    versions.compact(versions.revision)
+    bump_revision(keyspace, bump, prefix=prefix)
     return keyspace.snapshot_pieces()
 
 
@@ -176,8 +173,11 @@ def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
         keyspace = _replayed(_whole_log(stored, storage), system)
         if keyspace is None:
             _check_no_conflict(storage, stored.snapshot.index)
-            data: Iterable[bytes] = _whole_log(stored, storage).encode()
+            carried = _whole_log(stored, storage)
+            last = _token_entries(_whole_log(stored, storage), term, log.last_index + 1, bump)
+            data: Iterable[bytes] = replace(carried, entries=[*carried.entries, *last]).encode()
         else:
+            system.table.update(bumped_token(system.table, bump))
             data = chain(section_of(system, has_machine=True), _renewed(keyspace, config, bump))
         storage.persist(HardState(term), Snapshot(log.last_index + bump, term, members, data), ())
         # The new cluster has no history under another name, so its only member takes the log over like an empty one.
@@ -193,6 +193,16 @@ def _whole_log(stored: Recovered, storage: DurableStorage) -> CarriedLog:
         return CarriedLog(read_initial_state(snapshot.data, where=storage), entries)
     earlier = CarriedLog.decode(snapshot.data)
     return CarriedLog(earlier.state, [*earlier.entries, *entries])
+
+
+def _token_entries(log: CarriedLog, term: int, index: int, bump: int) -> list[Entry]:
+    """Return the entry that raises the fencing token after ``log``, if it needs one."""
+    system, _ = drain(read_section(log.state or ()))
+    for entry in log.entries:
+        if entry.command.startswith(MARK):
+            system.apply(entry.index, entry.command)
+    writes = bumped_token(system.table, bump)
+    return [Entry(term, index, encode(LEADERS_ID, "writes", True, None, writes, None))] if writes else []
 
 
 def _check_no_conflict(storage: DurableStorage, snapshot_index: int) -> None:

@@ -1,6 +1,7 @@
 """``orbit-net snapshot``: save a cluster's key-value store, and check and restore backups."""
 
 import json as json_format
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -10,6 +11,7 @@ import typer
 from orbit_net._actors.node.backup.file import Backup
 from orbit_net._actors.node.backup.recovery import BUMP
 from orbit_net._actors.node.backup.recovery import restore as restore_folder
+from orbit_net._actors.node.backup.revisions import with_bumped_revision
 from orbit_net._actors.node.store.backend import store_kind
 from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
@@ -83,9 +85,9 @@ def restore(
 ) -> None:
     """Restore a file of 'backup' or 'snapshot save' into the empty data folder of a stopped node.
 
-    Run it for every node, with the same file and --bump-revision, and then start them. Their addresses may differ from
-    those of the saved cluster, and for OrbitNodes also their names and number. Durable actors go to the node's state
-    store, which must be empty.
+    Run it for every node, with the same file, release and --bump-revision, and then start them. Their addresses may
+    differ from those of the saved cluster, and for OrbitNodes also their names and number. Durable actors go to the
+    node's state store, which must be empty.
 
     Example::
 
@@ -115,7 +117,8 @@ def _embedded_node(config: Path | None, name: str | None, data: Path | None) -> 
 
 def _restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *, bump: int, json: bool) -> None:
     with Progress(f"writing {folder.path}"):
-        restore_embedded(backup, node, folder, bump=bump)
+        snapshot = with_bumped_revision(backup.snapshot, bump)
+        restore_embedded(replace(backup, snapshot=snapshot), node, folder, bump=bump)
     _print_restored(node.key, str(folder.path), summary(backup), json=json)
 
 

@@ -4,6 +4,7 @@
 Four modules add to them:
 
 - ``candidacy`` keeps a node that is catching up from winning an election on an outdated membership.
+- ``restored_id`` gives each restore of a backup its own cluster ID.
 - ``cluster_id`` lets nodes recognise members of their own cluster. It also keeps nodes that have lost their disks from
   starting a second cluster.
 - ``eligibility`` keeps nodes without a durable or complete log out of quorums.

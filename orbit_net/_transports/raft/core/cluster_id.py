@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._transports.raft.core import restored_id
 from orbit_net._transports.raft.core.membership import hinted, hints_of
 
 if TYPE_CHECKING:
@@ -18,6 +19,10 @@ if TYPE_CHECKING:
 
 _ADOPTED: Final = 2**63
 """IDs above this were given to a log that had entries but no ID, such as one migrated from format 1."""
+
+
+def _is_adopted(number: int) -> bool:
+    return number > _ADOPTED and not restored_id.is_of_restore(number)
 
 
 class ClusterId:
@@ -48,8 +53,38 @@ class ClusterId:
 
     def sign(self, membership: Membership) -> Membership:
         """Return ``membership`` with the cluster ID set. The first leader generates the ID."""
-        signed = replace(membership, cluster=self.number or self._generate())
-        return hinted(signed, hints_of(membership))
+        return with_id(membership, self.number or self._generate())
+
+    @property
+    def is_drawn(self) -> bool:
+        """Whether the ID is that of a restored group, and waits to become final. See ``restored_id``."""
+        return restored_id.final_id(self.number) != self.number
+
+    def first_of_term(self) -> Membership | None:
+        """Return the membership for a new leader's first entry, if that must carry the cluster ID."""
+        log, number = self._log, self.number
+        if not self.may_generate:
+            return None
+        # The log may have a drawn ID only from a snapshot, and the other voters not at all.
+        if not (log.last_index and number) or self.is_drawn:
+            return self.sign(log.membership)
+        # A leader of 0.13.0 draws nothing. After its entries the ID stays, since transactions may have recorded it.
+        if restored_id.is_provisional(number) and log.last_index == log.snapshot.index:
+            return with_id(log.membership, restored_id.drawn_id(number, self._random))
+        return None
+
+    def final(self) -> Membership:
+        """Return the current membership with the final form of its drawn ID."""
+        return with_id(self._log.membership, restored_id.final_id(self.number))
+
+    def lasting(self, term: int | None) -> int | None:
+        """Return the ID that the group keeps, or None while it may still draw one. ``term`` is that of its leader."""
+        log = self._log
+        if not restored_id.is_provisional(self.number):
+            return self.number
+        if log.term(log.commit) != term:  # a leader draws in its first entry
+            return None
+        return restored_id.final_id(self.number)
 
     def _generate(self) -> int:
         bits = self._random.getrandbits(63)
@@ -62,7 +97,9 @@ class ClusterId:
         must not be confused with a second cluster, so it is allowed only where no committed entry can be lost: the log
         has nothing but its first entry, or both IDs were given to an existing log.
         """
-        return self.replaceable or (self.number > _ADOPTED and not self._committed and not 0 < number <= _ADOPTED)
+        if self.replaceable:
+            return True
+        return _is_adopted(self.number) and not self._committed and (not number or _is_adopted(number))
 
     @property
     def replaceable(self) -> bool:
@@ -75,11 +112,13 @@ class ClusterId:
 
     def may_be_superseded(self, number: int) -> bool:
         """Whether ``number`` may be an ID that an earlier leader of this cluster generated but did not commit."""
-        return min(self.number, number) > _ADOPTED
+        return _is_adopted(self.number) and _is_adopted(number)
 
     def includes(self, number: int) -> bool:
         """Return whether ``number`` is this cluster's ID."""
-        return number != 0 and number in (self.number, self._confirmed)
+        if number in (self.number, self._confirmed):
+            return number != 0
+        return restored_id.are_one_group(self.number, number)
 
     def recognizes(self, number: int) -> bool:
         """Return whether a peer presents this cluster's ID. Any other ID is recorded as ``claim``."""
@@ -97,12 +136,17 @@ class ClusterId:
         return f"<ClusterId {'known' if self.number else 'unknown'}>"
 
 
+def with_id(membership: Membership, number: int) -> Membership:
+    """Return ``membership`` with another cluster ID."""
+    return hinted(replace(membership, cluster=number), hints_of(membership))
+
+
 def with_latest_id(snapshot: Snapshot, entries: Sequence[Entry]) -> tuple[Snapshot, Sequence[Entry]]:
     """Return a stored log in which each membership that has a cluster ID has the latest one.
 
-    Only a forced cluster has two IDs in its log. A new member copies that log from its start, and would reject its
-    leader for good if it reconnected while it had only the old ID. Replacing the ID here, and not in the files, keeps
-    the forcing one small atomic write.
+    Only a forced or a restored cluster has several IDs in its log. A new member copies that log from its start, and
+    would reject its leader for good if it reconnected while it had only the old ID. Replacing the ID here, and not in
+    the files, keeps the forcing one small atomic write.
     """
     memberships = [snapshot.membership, *(entry.membership for entry in entries if entry.membership is not None)]
     numbers = [membership.cluster for membership in memberships if membership.cluster]
@@ -112,7 +156,7 @@ def with_latest_id(snapshot: Snapshot, entries: Sequence[Entry]) -> tuple[Snapsh
     def renewed(membership: Membership) -> Membership:
         if not membership.cluster:
             return membership
-        return hinted(replace(membership, cluster=numbers[-1]), hints_of(membership))
+        return with_id(membership, numbers[-1])
 
     entries = [
         entry if entry.membership is None else replace(entry, membership=renewed(entry.membership)) for entry in entries

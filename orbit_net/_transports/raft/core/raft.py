@@ -317,7 +317,7 @@ class RaftCore:
             raise ProposalDropped(self.tracker.obstacle)
         if not target.voters or target.joint:
             raise ProposalDropped("the new membership must have a voter and must not be joint")
-        return self._append(command, self.log.membership.towards(target), timestamp)
+        return self._append(command, self.cluster_id.sign(self.log.membership.towards(target)), timestamp)
 
     def read_index(self, token: int) -> None:
         """Request a linearizable read by the ReadIndex protocol (Raft thesis §6.4).
@@ -372,8 +372,7 @@ class RaftCore:
             raise ProposalDropped(f"leadership is being transferred to {self.transferee}")
 
     def _append(self, command: bytes, membership: Membership | None, timestamp: int = 0, context: Context = ()) -> int:
-        """Append to the leader's own log."""
-        membership = membership and self.cluster_id.sign(membership)
+        """Append to the leader's own log. A ``membership`` must have the cluster ID."""
         entry = Entry(self.term, self.log.last_index + 1, command, membership, timestamp, context)
         self.log.append((entry,))
         if membership is not None:
@@ -531,8 +530,7 @@ class RaftCore:
         # §8: a no-op in the new term commits the entries of earlier leaders. The very first one carries the membership,
         # so that a node which restarts with an empty log learns it and can campaign. It also carries the cluster ID, so
         # a log that has none yet gets one in the same way.
-        membership = None if log.last_index and self.cluster_id.number else log.membership
-        self._append(b"", membership if self.cluster_id.may_generate else None)
+        self._append(b"", self.cluster_id.first_of_term())
         self._since_heartbeat = 0
 
     def _track_members(self) -> None:
@@ -763,11 +761,13 @@ class RaftCore:
     def _after_membership(self, membership: Membership) -> None:
         """Handle a committed membership: leave a joint one, or step down if this node is no longer a voter (§6)."""
         if membership.joint:
-            self._append(b"", membership.leave_joint())
+            self._append(b"", self.cluster_id.sign(membership.leave_joint()))
         elif self.id not in membership.voters:
             self.tell_commit()
             self._flush()  # send the commit index before stepping down
             self._become_follower(self.term, None)
+        elif self.cluster_id.is_drawn and self.tracker.all_voters_have(self.log.membership_index):
+            self._append(b"", self.cluster_id.final())
 
     def _begin_reads(self) -> None:
         """Start a heartbeat round for the new reads, or confirm them from the lease."""

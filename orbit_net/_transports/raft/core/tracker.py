@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import replace
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._transports.raft.core import quorum
+from orbit_net._transports.raft.core.cluster_id import with_id
 from orbit_net._transports.raft.core.messages import AppendEntriesRequest, InstallSnapshot
 from orbit_net._transports.raft.core.quorum import Verdict
+from orbit_net._transports.raft.core.restored_id import is_provisional
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -289,6 +292,11 @@ class ProgressTracker:
         counted = self._eligibility.weigh(votes, self._log.voters)
         return quorum.verdict(self._log.membership, counted) is Verdict.WON
 
+    def all_voters_have(self, index: int) -> bool:
+        """Return whether every voter that persists a log has stored the entry at ``index``."""
+        others = self._log.membership.voters - self._eligibility.logless - {self._node}
+        return self._log.stable >= index and all(self._progress[peer].match >= index for peer in others)
+
     def successor(self) -> str | None:
         """Return the voter that can take over soonest: connected, not restoring, furthest, and heard most recently."""
         # A trusted Orbit-RS node counts towards quorums, but cannot be told to start an election.
@@ -454,4 +462,7 @@ class Replicator:
         if not progress.active:
             return None
         progress.sent_snapshot(snapshot.index)
+        if is_provisional(snapshot.membership.cluster):
+            # With that ID alone, the follower would look newly restored, and reject this leader if it reconnected.
+            snapshot = replace(snapshot, membership=with_id(snapshot.membership, self._log.membership.cluster))
         return InstallSnapshot(self._term, self._node, peer, snapshot, round_)

@@ -22,6 +22,7 @@ from orbit_net._transports.raft.system.clock import LAG_ROW
 from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
 from orbit_net._transports.raft.system.lock_queues import joining, leaving
 from orbit_net._transports.raft.system.receipts import Receipt
+from orbit_net._transports.raft.system.tokens import TOKEN_ROW
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.system.clock import KeyClock
     from orbit_net._transports.raft.system.state import SystemState
 
-_TOKEN_ROW: Final = "token"
 _FULL: Final = (
     "the Raft group has {:,} idempotency keys, or 256 MB of their results, and accepts a new one only when one has "
     "expired: pass a shorter idempotency_ttl, or raise max_idempotency_keys"
@@ -176,9 +176,9 @@ class Evaluator:
         The count protects against a clock that is behind. The clock protects against a count that has gone back, as
         after lost disks or a restore. Tokens stay close to the clock, since no group commits a million a second.
         """
-        token = max(int(self._read(_TOKEN_ROW) or 0) + 1, now * 1_000)
+        token = max(int(self._read(TOKEN_ROW) or 0) + 1, now * 1_000)
         queue = {} if dequeued is None else leaving(self._read, *dequeued)
-        return _plan_own(identity, token, {_TOKEN_ROW: str(token), **queue})
+        return _plan_own(identity, token, {TOKEN_ROW: str(token), **queue})
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
         if self.execute is None:
