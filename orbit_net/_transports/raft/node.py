@@ -40,7 +40,6 @@ from orbit_net._transports.raft.forwarding.forwarder import Forwarder
 from orbit_net._transports.raft.forwarding.intake import ForwardIntake
 from orbit_net._transports.raft.forwarding.reachability import LeaderReachability
 from orbit_net._transports.raft.members.address_hints import warn_of_unshared_addresses, with_hints
-from orbit_net._transports.raft.members.machine_check import MachineCheck
 from orbit_net._transports.raft.members.member_check import MemberCheck
 from orbit_net._transports.raft.members.promotion import PromotionCheck
 from orbit_net._transports.raft.members.removal import RemovalCheck
@@ -65,6 +64,7 @@ from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
 from orbit_net._transports.raft.system.clock import KeyClock, wall_time
 from orbit_net._transports.raft.system.evaluator import Evaluator
+from orbit_net._transports.raft.system.machine_check import MachineCheck
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system.support import MemberSupport
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError, StorageError

@@ -52,11 +52,11 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
     from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.raft import RaftCore
-    from orbit_net._transports.raft.members.machine_check import MachineCheck
     from orbit_net._transports.raft.running.node_stats import NodeReport
     from orbit_net._transports.raft.state_machine import AnyStateMachine
     from orbit_net._transports.raft.storage.memory import Storage
     from orbit_net._transports.raft.system.evaluator import Evaluator
+    from orbit_net._transports.raft.system.machine_check import MachineCheck
 
 
 _log = logging.getLogger("orbit_net.raft")

@@ -14,8 +14,8 @@ from orbit_net._transports.raft.system.clock import wall_time
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from orbit_net._transports.raft.members.machine_check import MachineCheck
     from orbit_net._transports.raft.system.clock import KeyClock
+    from orbit_net._transports.raft.system.machine_check import MachineCheck
 
 _FORMAT: Final = "orbit-raft-system-format"
 _CLOCK: Final = "orbit-raft-clock"
