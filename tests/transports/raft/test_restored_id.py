@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from orbit_net._transports.raft.core.restored_id import restored_id
-from orbit_net.raft import AppendEntriesRequest, HardState, Snapshot
+from orbit_net.raft import AppendEntriesRequest, Entry, HardState, Snapshot
 from support.raftnet import Net
 
 pytestmark = pytest.mark.once
@@ -69,3 +69,38 @@ def test_emptied_member_gets_the_restored_snapshot_with_the_final_id():
     net.nodes["c"].wipe()
     net.tick(10)
     assert net.snapshots()[0].snapshot.membership.cluster == net["a"].cluster_id.number != RESTORED
+
+
+def test_id_is_reported_as_lasting_only_in_its_final_form():
+    net = restored()
+    assert net["a"].cluster_id.lasting(None) is None
+    reported = set()
+    for node in net.nodes.values():
+
+        def observed(message, core=node.core, step=node.core.step):
+            step(message)
+            reported.add(core.cluster_id.lasting(core.term if core.leader else None))
+
+        node.core.step = observed
+    net.elect("a")
+    net.tick(10)
+    assert reported == {None, net["a"].cluster_id.number}
+
+
+def test_group_that_has_continued_under_an_older_leader_keeps_its_id():
+    net = restored()
+    for node in net.nodes.values():
+        node.entries, node.hard_state = [Entry(2, 101)], HardState(2)
+        node.restart()
+    leader = net.elect("a")
+    assert leader.cluster_id.lasting(leader.term) == RESTORED
+
+
+def test_id_of_a_founded_group_is_no_stage_of_a_restore():
+    assert not restored()["a"].cluster_id.includes(RESTORED & (2**62 - 1))
+
+
+def test_leader_whose_transport_carries_no_memberships_draws_no_id():
+    net = restored()
+    net["a"].cluster_id.may_generate = False
+    assert net.elect("a").cluster_id.number == RESTORED
