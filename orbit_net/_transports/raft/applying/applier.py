@@ -340,12 +340,12 @@ class Applier:
     def _conclude(self, entry: Entry, error: Exception) -> bool:
         if self._verdict is Verdict.PENDING:
             self._verdict = self._outcomes.verdict()
-        if self._verdict is Verdict.PENDING or not (self._was_binding or self._store(entry.index)):
+        is_status = isinstance(error, GRPCError)
+        if self._verdict is Verdict.PENDING or not (self._was_binding or is_status or self._store(entry.index)):
             self.is_waiting = True
             return False
         self.failure = None
-        is_suspect = self._verdict is Verdict.UNCONFIRMED and not isinstance(error, GRPCError)
-        self._pass_on(entry, error, is_suspect=is_suspect)
+        self._pass_on(entry, error, is_suspect=self._verdict is Verdict.UNCONFIRMED and not is_status)
         return True
 
     def _pass_on(self, entry: Entry, error: Exception, *, is_suspect: bool) -> None:
