@@ -3,6 +3,7 @@
 import shutil
 from contextlib import AsyncExitStack, suppress
 from itertools import permutations
+from uuid import uuid4
 
 import anyio
 import pytest
@@ -81,3 +82,23 @@ async def test_tokens_rise_after_the_loss_of_the_disks_that_had_them(tmp_path, l
             shutil.rmtree(tmp_path / name)
         await nodes.start(*"abc")
         assert await take() > max(earlier)
+
+
+async def test_node_leaves_the_queue_of_a_lock_with_its_last_waiter(tmp_path):
+    async def wait_for_lock():
+        async with ReplicatedKeyValue(nodes.nodes["b"].raft).lock("job"):
+            pass
+
+    def is_queued():
+        return any(row.startswith("lock-queue/") for row in nodes.table("b"))
+
+    async with bank(tmp_path, machine=KeyValueStore) as nodes:
+        values = ReplicatedKeyValue(nodes.nodes["a"].raft)
+        await values.put("job", {"lock": "holder 0", "ttl": 600, "write": 1})
+        await ReplicatedKeyValue(nodes.nodes["b"].raft).get("job")
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(wait_for_lock)
+            while not is_queued():
+                await values.put("job", {"lock": uuid4().hex, "ttl": 600, "write": 1})
+            tasks.cancel_scope.cancel()
+        assert not is_queued()

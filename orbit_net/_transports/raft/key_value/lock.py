@@ -12,7 +12,8 @@ The waiters of one node queue in memory, and only the first contends. So a relea
 
 The leader sees a release first, and the releasing node knows of it at once. So a node that has been passed over joins
 the lock's queue in the group's table. The others then leave a free lock to the first node in it, for a short time. The
-entry that draws a token removes its node from the queue, together with one that has missed its turn.
+entry that draws a token removes its node from the queue, together with one that has missed its turn. A node whose
+last waiter is cancelled draws a token only for that.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ async def hold_lock(view: StoreView, swap: Swap, name: str, ttl: float) -> Async
                 yield token
         finally:
             queue.task = None
-            await lease.release()
+            await lease.release(keeps_place=queue.mutex.statistics().tasks_waiting > 0)
 
 
 class _Lease:
@@ -291,15 +292,23 @@ class _Lease:
         else:
             self._cause = None
 
-    async def release(self) -> None:
-        """Delete the record if this lease may have one, also in a cancelled task."""
+    async def release(self, *, keeps_place: bool) -> None:
+        """Delete the record if this lease may have one, also in a cancelled task.
+
+        The node leaves the lock's queue too, unless it ``keeps_place`` for its next waiter.
+        """
         await self._watch.aclose()
-        if not self._needs_release:
-            return
+        node = self._view.node
         with anyio.move_on_after(_RELEASE_TIMEOUT, shield=True), suppress(OrbitError):
-            # An interrupted write is applied before this one or never. In that case the record is an earlier one.
-            if not await self._swap(self._name, self._record(), None) and self._is_own(stored := self._stored()):
-                await self._swap(self._name, stored, None)
+            if self._needs_release:
+                await self._delete_record()
+            if not keeps_place and str(node.node_id) in self._queue():
+                await SystemClient(node).next_token(self._name, [str(node.node_id)], _RELEASE_TIMEOUT)
+
+    async def _delete_record(self) -> None:
+        # An interrupted write is applied before this one or never. In that case the record is an earlier one.
+        if not await self._swap(self._name, self._record(), None) and self._is_own(stored := self._stored()):
+            await self._swap(self._name, stored, None)
 
 
 def _is_record(value: Any) -> bool:
