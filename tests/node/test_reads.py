@@ -101,6 +101,30 @@ async def test_unwritten_actor_is_changed_from_the_state_that_was_read(tmp_path,
         assert await nodes.read("a", BOB) != await nodes.read("a", BOB)  # reading has stored nothing
 
 
+class Hall:
+    def initial(self, actor):
+        return "x" * 600_000
+
+    def apply(self, state, operation):
+        return operation.operation_data
+
+
+class StampedHall(Hall):
+    def initial(self, actor):
+        return uuid4().hex + "x" * 300_000
+
+
+@pytest.mark.parametrize("participant", [Hall, StampedHall])
+async def test_large_initial_state_is_sent_only_if_it_differs_between_calls(tmp_path, participant):
+    async def fill(transaction):
+        await transaction.add_operation(ANN, "set", (await transaction.read(ANN)).upper())
+
+    async with lone(tmp_path, {}, participant) as nodes:
+        await nodes["a"].transact(fill, within=5)
+        [state] = await nodes.read("a", ANN)
+        assert state.endswith("X" * 300_000)
+
+
 @everywhere
 async def test_first_write_of_another_transaction_conflicts_with_the_read_of_an_unwritten_actor(tmp_path, hosts):
     async def issue(transaction):

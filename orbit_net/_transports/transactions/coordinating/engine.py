@@ -346,7 +346,9 @@ class CoordinatorEngine(Openable):
         if attempt.key is None:
             check_not_repeated(transaction.operations.values())
         if transaction.reads is not None:
-            transaction.reads.attach_initial_states(transaction.operations)
+            transaction.reads.attach_initial_states(
+                transaction.operations, is_retry=transaction.id.previous_attempts > 0
+            )
 
     async def _commit(self, transaction_id: TransactionId, attempt: Attempt) -> OutcomeWaiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.

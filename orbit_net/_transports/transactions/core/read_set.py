@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from operator import ne
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._transports.transactions.core.read import InitialText, is_read, reading, with_initial_state
 from orbit_net._transports.transactions.transaction_id import name_of
@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.transactions.core.messages import TransactionOperation
     from orbit_net.model import AddressableReference
+
+_LARGE: Final = 262_144
+"""Characters of a state that would fill a quarter of a Raft entry."""
 
 
 class ReadSet:
@@ -58,11 +61,20 @@ class ReadSet:
             return not self.has_changed
         return len({(name_of(each.target_actor), each.operation_data) for each in self.operations}) <= 1
 
-    def attach_initial_states(self, operations: dict[str, TransactionOperation]) -> None:
-        """Give the read of each unwritten actor that ``operations`` change the state that it has seen."""
+    def attach_initial_states(self, operations: dict[str, TransactionOperation], *, is_retry: bool) -> None:
+        """Give the read of each unwritten actor that ``operations`` change the state that it has seen.
+
+        A large state could make the request too large. So the first attempt expects ``initial()`` to return it again.
+        """
         if not self._initial:
             return
         for name in {name_of(each.target_actor) for each in operations.values() if not is_read(each)}:
-            if name in self._initial:
-                read, text = self._initial[name]
+            if name not in self._initial:
+                continue
+            read, text = self._initial[name]
+            if is_retry or len(text) <= _LARGE:
                 operations[read.operation_id] = with_initial_state(read, text)
+            else:
+                del operations[read.operation_id]
+                compared = reading(f"initial/{read.operation_id}", read.target_actor, str(text))
+                operations[compared.operation_id] = compared
