@@ -10,6 +10,7 @@ import logging
 import os
 import sys
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Generic, NoReturn, TypeVar
 
 import anyio
@@ -19,14 +20,13 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.termination import call_later
 from orbit_net._base.validation import invalid_argument
-from orbit_net._node.node import EmbeddedNode, log_folders
+from orbit_net._node.node import EmbeddedNode
 from orbit_net._node.predecessor import wait_for_predecessor
 from orbit_net._rpc.server.background import Job, jobs_of
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
-    from pathlib import Path
     from types import TracebackType
 
     from anyio.abc import TaskStatus
@@ -167,10 +167,17 @@ class ExitingNode(Openable, Generic[Node]):
 
 
 def _log_folders(node: EmbeddedNode | RaftMember) -> list[Path]:
+    """Return the folders of the Raft log and of the votes, which a node closes last. It need not have either."""
+    logs: list[object] = []
+    with suppress(ConfigurationError):
+        logs.append(node.raft.storage)
     if isinstance(node, EmbeddedNode):
-        return log_folders(node)
-    folder = getattr(node.raft.storage, "directory", None)
-    return [] if folder is None else [folder]
+        with suppress(ConfigurationError):
+            participants = node.transactions.participants
+            from orbit_net._transports.transactions.participating.participants import host_of  # noqa: PLC0415 - only if used
+
+            logs.append(host_of(participants).log)
+    return [Path(folder) for log in logs if (folder := getattr(log, "directory", None)) is not None]
 
 
 def _failure_of(node: EmbeddedNode | RaftMember) -> Exception | None:

@@ -40,7 +40,6 @@ from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
     from os import PathLike
-    from pathlib import Path
     from types import TracebackType
 
     from orbit_net._node.backup import NodeBackup
@@ -170,6 +169,7 @@ class EmbeddedNode(Openable):
         )
         self._folder = storage if isinstance(storage, DataFolder) else None
         self._has_shared_log = shared_log is not None
+        self._is_only_replicating = not (has_machine or topology.hosted_types)
         self._listen = listen or peers[name]
         self._needs_loopback = not (is_secured(security) or authenticate is not None or insecure)
         self._client = ClaimClient(topology, channels_for(topology.own, security))
@@ -398,7 +398,7 @@ class EmbeddedNode(Openable):
         leader or the node's removal, and while ``shared_log`` is unreachable. Raises if the node stops first.
 
         Without a majority the wait has no end, so keep it out of a web server's lifespan, which no signal interrupts.
-        It does not wait for the peers that must confirm a new folder, unless it could serve no replicated type.
+        It does not wait for the peers that must confirm a new folder, unless it could serve nothing without them.
         """
         self._check_open()
         await self._become_ready()
@@ -417,7 +417,7 @@ class EmbeddedNode(Openable):
         await anyio.lowlevel.checkpoint()
         if self._group is not None:
             await self._group.wait_caught_up()
-            if self._replication is not None:
+            if self._replication is not None and self._is_only_replicating:
                 await self._replication.placement.wait_serving()
         elif self._has_shared_log:
             await self._wait_for_log(is_reachable=True)
@@ -524,12 +524,6 @@ def _storage_of(
     if data is not None or replaces:
         raise ConfigurationError("a node with shared_log has no folder: omit data and replaces")
     return shared_log
-
-
-def log_folders(node: EmbeddedNode) -> list[Path]:
-    """Return the folders that a node locks while it is open."""
-    folder = node._folder  # noqa: SLF001 - of this module
-    return [] if folder is None else [folder.raft, folder.transactions / "decisions", folder.transactions / "votes"]
 
 
 def _is_locked(error: BaseException | None) -> bool:

@@ -106,6 +106,7 @@ class EmbeddedOperatorService(CommonOperatorService):
         )
         if self.placement is not None and is_ready:
             report.warnings += self.placement.warnings()
+            report.degraded += filter(None, [self.placement.why_not_serving])
         self._traffic().report(report)
         if self._transactions is not None:
             self._open_transactions().report(report)

@@ -32,7 +32,7 @@ def check_not_renamed(topology: Topology, participants: Mapping[str, object], fo
     new_replicated = set(topology.replicated_types) - recorded
 
     former = record.get(str(topology.own), Host()).types
-    if new_hosted:
+    if new_hosted and topology.is_voter:  # a restore records the group's types in every folder
         former |= record.get(GROUP, Host()).types
     vanished = former.difference(topology.hosts, topology.replicated_types, topology.retired_types)
     if vanished and (new := new_hosted | new_replicated):
