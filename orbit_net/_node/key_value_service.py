@@ -163,9 +163,9 @@ def _value_of(data: bytes) -> Any:
     try:
         return read_json(text)
     except ValueError as error:
-        reason = f"a KeyValueStore holds JSON, and the value is none: {error}"
+        reason = f"a KeyValueStore holds JSON, and the value is not JSON: {error}"
         if not text.lstrip().startswith(("{", "[", '"')):
-            reason += """. Write a text in double quotes, as '"text"'"""
+            reason += """. Write a text in double quotes, as '"text"', or pass a file with < FILE"""
         raise GRPCError(Status.INVALID_ARGUMENT, reason) from None
 
 

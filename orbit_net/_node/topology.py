@@ -49,8 +49,13 @@ class Topology:
         """Return why this node cannot use an actor type, if its arguments show a cause."""
         if actor_type in self.retired_types:
             return f"the actor type {actor_type!r} is retired on {self.own}: to use its states, pass its participant"
-        if actor_type in self.hosts or self.is_voter:
+        if actor_type in self.hosts or actor_type in self.replicated_types:
             return None
+        if self.is_voter:
+            return (
+                f"no active node hosts the actor type {actor_type!r} for {self.own}: it is in neither the participants "
+                "nor the hosts of this node. Check its spelling, or add it there"
+            )
         return (
             f"{actor_type!r} is not in the hosts of {self.own}, which is no voter. If the type is hosted, add it "
             f"there. Otherwise, {ONLY_VOTERS}"

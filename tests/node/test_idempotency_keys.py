@@ -18,7 +18,7 @@ from orbit_net.errors import (
 from orbit_net.raft import KeyValueStore, UserCommand
 from support.embedded_nodes import member
 from support.replicated_nodes import ANN, BOB, TILL, bank, transfer
-from support.settle import until
+from support.settle import elsewhere, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -85,7 +85,7 @@ async def test_function_that_fails_because_the_first_call_has_committed_returns_
             return "sold"
 
         async def second(transaction):
-            await nodes["a"].transact(first, idempotency_key="order", request="buy")
+            await elsewhere(lambda: nodes["a"].transact(first, idempotency_key="order", request="buy"))
             raise LookupError("sold out")
 
         assert await nodes["a"].transact(second, idempotency_key="order", request="buy") == "sold"
@@ -107,7 +107,7 @@ async def test_failure_that_the_first_call_may_have_caused_is_not_reported_witho
         return "sold"
 
     async def second(transaction):
-        await nodes["a"].transact(first, idempotency_key="order", request="buy")
+        await elsewhere(lambda: nodes["a"].transact(first, idempotency_key="order", request="buy"))
         if not is_refused:
             raise LookupError("sold out")
         return await first(transaction)
@@ -220,6 +220,16 @@ async def test_call_is_not_resent_once_its_key_may_have_expired(tmp_path, monkey
         with pytest.raises(TransactionInDoubt, match="lost"):
             await nodes["a"].transact(work, idempotency_key="order", idempotency_ttl=0.01, **options)
         assert await nodes.read("a", ANN) == [70]
+
+
+async def test_transaction_in_a_function_cannot_use_up_the_key_of_that_function(tmp_path):
+    async def order(transaction):
+        await nodes["a"].transact(transfer(1), idempotency_key="order")
+
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        with pytest.raises(ConfigurationError, match="a key of its own"):
+            await nodes["a"].transact(order, idempotency_key="order", request="order")
+        assert await nodes.read("a", ANN) == [100]
 
 
 async def test_one_id_serves_a_transaction_and_a_command(tmp_path):

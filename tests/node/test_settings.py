@@ -6,11 +6,12 @@ import pytest
 
 from orbit_net.client import TransportConfig
 from orbit_net.errors import ConfigurationError, TransactionRefused
-from orbit_net.model import NodeId
+from orbit_net.model import AddressableReference, NodeId
 from orbit_net.node import EmbeddedNode
 from orbit_net.raft import CoreConfig, RaftConfig, ReplicatedKeyValue
 from orbit_net.server import ServerKeepaliveSettings, ServerSettings
 from orbit_net.transactions import ParticipantConfig, TransactionConfig
+from support.command_line import CommandLine
 from support.embedded_nodes import ANN, Amount, change, member, peers_named, running
 
 pytestmark = pytest.mark.anyio
@@ -23,7 +24,7 @@ def raft(**fields):
 
 
 @pytest.mark.slow
-async def test_each_part_follows_its_settings(tmp_path):
+async def test_each_part_follows_its_settings(tmp_path, capsys):
     peers = peers_named("a", "b")
     options = {
         "participants": {"Account": Amount()},
@@ -37,8 +38,13 @@ async def test_each_part_follows_its_settings(tmp_path):
         await ReplicatedKeyValue(a.raft).put("large", "x" * 17 * MIB)  # above the default size of a message
         assert len(await ReplicatedKeyValue(b.raft).get("large")) == 17 * MIB
         await change(a, ANN, idempotency_key="first")
-        with pytest.raises(TransactionRefused, match="max_idempotency_keys"):
+        with pytest.raises(TransactionRefused, match="max_idempotency_keys") as at_limit:
             await change(a, ANN, idempotency_key="second")
+        with pytest.raises(TransactionRefused, match="another request") as reused:
+            await change(a, AddressableReference.of("Account", "bob"), idempotency_key="first")
+        assert (at_limit.value.retryable, reused.value.retryable) == (True, False)
+        status = await CommandLine(capsys)("status --interval 0", peers["a"])
+        assert "idempotency keys hold for only 10 min" in status
         with pytest.raises(TransactionRefused, match="max_operations"):
             await change(a, ANN, ANN)
         assert (a.server.settings.max_concurrent_streams, a.transactions.participants.config.max_waiting) == (50, 3)

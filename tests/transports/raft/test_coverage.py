@@ -16,7 +16,16 @@ def test_unit_tests_cover_every_branch_of_the_raft_core(tmp_path):
     options = ["-q", "-p", "no:cacheprovider", "-p", "no:xdist", "-k", "not trio"]
     data = f"--data-file={tmp_path / 'coverage'}"
     coverage = [sys.executable, "-m", "coverage"]
-    names = "cluster_id", "core", "eligibility", "outcomes", "outdated_members", "quorum", "restored_id"
+    names = (
+        "cluster_id",
+        "core",
+        "eligibility",
+        "outcome_history",
+        "outcomes",
+        "outdated_members",
+        "quorum",
+        "restored_id",
+    )
     tests = [str(HERE / f"test_{name}.py") for name in names]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     run = subprocess.run(

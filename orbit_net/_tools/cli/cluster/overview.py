@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._tools.cli.cluster.activity import actors_of, links_of, totals_of
 from orbit_net._tools.cli.cluster.connectivity import BrokenLink, address_warnings, broken_links, is_cut_off, serves
 from orbit_net._tools.cli.cluster.totals import Totals, Traffic
+from orbit_net._tools.cli.figures import age
+from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net.proto.orbit.node import NodePhase
 
 if TYPE_CHECKING:
@@ -159,7 +161,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         cut_off=is_cut_off(report, leading),
         slow_turns=[turn for actors in report.actors for turn in actors.slow_turns],
         degraded=report.degraded,
-        warnings=[*report.warnings, *address_warnings(report, leading)],
+        warnings=[*report.warnings, *address_warnings(report, leading), *_key_warnings(report.raft)],
         uptime=known(report.uptime),
         traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
         actors=sum(actor.active for actor in report.actors),
@@ -182,6 +184,16 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
     if (found := report.transactions) is not None:
         figures = replace(figures, in_doubt=found.in_doubt, oldest_in_doubt=known(found.oldest_in_doubt))
     return figures
+
+
+def _key_warnings(raft: RaftReport | None) -> list[str]:
+    if raft is None or raft.role != "leader" or not 0 < raft.key_retention < DEFAULT_TTL // 1_000:
+        return []
+    warning = (
+        f"idempotency keys hold for only {age(raft.key_retention)}, because the group is at its limit of keys. It "
+        "refuses new ones while none is ten minutes old: raise max_idempotency_keys"
+    )
+    return [warning]
 
 
 def phase_name(phase: int) -> str:

@@ -98,7 +98,8 @@ async def _add(target: str, request: MemberAddRequest, connection: ConnectionOpt
             return await ClusterStub(channel, **connection.for_calls()).member_add(request)
         except RpcError as error:
             if (error.status, error.message) == BAD_URLS:
-                raise RpcError(error.status, f"{error.message}: use http://host:port or https://host:port") from error
+                reason = "the member's URL is invalid: use http://host:port or https://host:port"
+                raise RpcError(error.status, reason) from error
             raise
 
 

@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 
 _FULL: Final = (
     "the Raft group has {:,} idempotency keys, or 256 MB of their results, and accepts a new one only when one has "
-    "expired: pass a shorter idempotency_ttl, or raise max_idempotency_keys"
+    "expired, or has the default time and is ten minutes old: try again later, pass a shorter idempotency_ttl, or "
+    "raise max_idempotency_keys"
 )
 
 

@@ -102,7 +102,7 @@ class Attempts:
         """
 
         async def call(transaction: OpenTransaction) -> T:
-            with self._engine.while_active(transaction.id), FunctionRun():
+            with self._engine.while_active(transaction.id), FunctionRun(self._key):
                 pending = function(transaction)
                 if not isawaitable(pending):
                     raise ConfigurationError("transact() needs an 'async def' function that has no 'yield'")

@@ -550,7 +550,8 @@ class CoordinatorCore:
                 del self.transactions[transaction.id]
                 self._remember(transaction)
                 return
-        raise TransactionRefused(f"max_transactions ({self.config.max_transactions}) is reached; try again later")
+        reason = f"max_transactions ({self.config.max_transactions}) is reached; try again later"
+        raise TransactionRefused(reason, retryable=True)
 
     # --- lookup ----------------------------------------------------------------------------------
 

@@ -10,6 +10,7 @@ import anyio
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_own_json, write_exact_keys
 from orbit_net._transports.common.idempotency import SORTED_JSON, digest, key_for
+from orbit_net._transports.common.repetition import check_own_key
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.coordinating.attempts import Attempts
 from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator
@@ -84,6 +85,7 @@ class GroupAttempts(Attempts):
         is_one_entry = 0 < replicated == len(operations)
         if self._name is not None:
             self._key = key_for("transact", self._name, _described(operations), self._ttl)
+            check_own_key(self._key)
         elif is_one_entry and is_snapshot(operations):
             check_operations(operations)
             return await self.snapshot([each.target_actor for each in operations], is_replicated=True)
@@ -107,6 +109,7 @@ class GroupAttempts(Attempts):
         """Run a program's function in a transaction until that commits, and return its last result."""
         if self._name is not None:
             self._key, self._is_for_group = key_for("transact", self._name, None, self._ttl), True
+            check_own_key(self._key)
             self._request = _digest_of(request)
         try:
             return await super().run(function, request)

@@ -110,4 +110,4 @@ def error_of(outcome: Outcome) -> OrbitError | Repeated | None:
                 "the new states of their actors: split these, or give their type a host"
             )
         case _:
-            return TransactionRefused(outcome.result)
+            return TransactionRefused(outcome.result, retryable=outcome.verdict is Verdict.KEYS_FULL)
