@@ -21,7 +21,7 @@ from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+    from collections.abc import Callable, Coroutine, Iterable, Mapping
     from pathlib import Path
 
     from orbit_net._node.settings import PartSettings
@@ -84,10 +84,6 @@ class GroupMember(MemberDuties):
     @property
     def _has_log(self) -> bool:
         return self.node.started().core.log.last_index > 0
-
-    def members(self) -> Collection[str]:
-        """Return the members of the group, or none while this node's log is empty."""
-        return self.raft.status().membership.members if self._has_log else ()
 
     async def open(self) -> None:
         """Recover the log, and start."""

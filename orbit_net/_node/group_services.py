@@ -61,7 +61,7 @@ class GroupServices:
         """Return a reason if the node is its group's only voter, although the program lists others."""
         own = self._topology.own
         others = [voter.key for voter in self._topology.voters if voter != own]
-        if not (others and self._group.members() and self._group.system.voters == {str(own)}):
+        if not (others and self._group.system.members() and self._group.system.voters == {str(own)}):
             return []
         reason = (
             f"it is the only voter of its Raft group, so one lost disk loses all data. Add {', '.join(others)} with "
@@ -72,7 +72,7 @@ class GroupServices:
     def why_not_ready(self) -> str:
         """Return the reason why a node that is not ready is not."""
         raft = self._group.node
-        members = self._group.members()
+        members = self._group.system.members()
         if not members:
             return (
                 "the node has an empty Raft log: it waits for all voters to found the group, for its leader, or to be "

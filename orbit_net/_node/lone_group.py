@@ -9,7 +9,7 @@ import anyio
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping, Set
+    from collections.abc import Callable, Collection, Coroutine, Mapping, Set
 
     from orbit_net._node.group import GroupMember
     from orbit_net._transports.common.idempotency import IdempotencyKey
@@ -65,6 +65,10 @@ class LoneGroup:
     def voters(self) -> Set[str]:
         """The names of the voters."""
         return self._group.voters
+
+    def members(self) -> Collection[str]:
+        """Return no members: a node without peers has none to report them to."""
+        return ()
 
     async def wait_usable(self, timeout: float) -> None:
         """Start the member, and wait until it is usable."""

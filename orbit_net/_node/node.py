@@ -189,21 +189,15 @@ class EmbeddedNode(Openable):
         services: list[object] = [OrbitHealthService(self.health), GrpcHealthService(self.health)]
         if security is not None and security.secret is not None:
             services.append(security.service)
-        if storage is not None:
-            has_keys = self._folder is not None and (has_raft or not topology.others)
-            if has_transactions:
-                claims = self._add_transactions(storage, security, replaces, has_group=has_keys)
-                services.append(self.transactions.service)
-            else:
-                assert isinstance(storage, DataFolder)
-                claims = ClaimService(topology, lambda: storage.transactions / "votes", security)
-                services.append(claims)
-            if has_raft:
-                self._group = self._new_member(state_machine, security)
-                claims.group_members = self._group.members
-                services.append(self._group.service)
-            if has_transactions and has_keys:
-                self._add_replication(claims, security)
+        if has_raft:
+            self._group = self._new_member(state_machine, security)
+            services.append(self._group.service)
+        if storage is not None and has_transactions:
+            self._add_transactions(storage, security, replaces)
+            services.append(self.transactions.service)
+        elif isinstance(storage, DataFolder):
+            members = tuple if self._group is None else self._group.system.members
+            services.append(ClaimService(topology, lambda: storage.transactions / "votes", security, members=members))
         if invoke is not None:
             services.append(self._connection_service(invoke, security))
         self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
@@ -221,20 +215,26 @@ class EmbeddedNode(Openable):
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
 
     def _add_transactions(
-        self, storage: DataFolder | str, security: ClusterSecurity | None, replaces: str | None, *, has_group: bool
-    ) -> ClaimService:
+        self, storage: DataFolder | str, security: ClusterSecurity | None, replaces: str | None
+    ) -> None:
+        from orbit_net._node.replication import Replication, replicated_actors  # noqa: PLC0415 - only if used
         from orbit_net._node.transactions import assemble_transactions  # noqa: PLC0415 - only if used
 
+        topology = self._topology
+        if self._group is None and self._folder is not None and not topology.others:
+            self._lone_group = LoneGroup(partial(self._new_member, None, security))
+        group: Group | None = self._lone_group if self._group is None else self._group.system
         self._transactions, self._agreement = assemble_transactions(
-            self._topology,
+            topology,
             storage,
             self._participants,
             self._settings,
             security=security,
             replaces=replaces,
-            has_group=has_group,
+            replicated=None if group is None else replicated_actors(topology, self._participants, group),
         )
-        return self._agreement.service
+        if group is not None:
+            self._replication = Replication(topology, self._transactions, self._agreement.service.record, self._client)
 
     def _new_member(
         self, machine: StateMachine | IncrementalStateMachine | None, security: ClusterSecurity | None
@@ -244,18 +244,6 @@ class EmbeddedNode(Openable):
         assert self._folder is not None
         return GroupMember(
             self._topology, self._folder.raft, machine, security, self._client, self._participants, self._settings
-        )
-
-    def _add_replication(self, claims: ClaimService, security: ClusterSecurity | None) -> None:
-        from orbit_net._node.replication import Replication  # noqa: PLC0415 - only if used
-
-        group: Group
-        if self._group is None:
-            group = self._lone_group = LoneGroup(partial(self._new_member, None, security))
-        else:
-            group = self._group.system
-        self._replication = Replication(
-            self._topology, self._participants, self.transactions, group, claims, self._client
         )
 
     def _connection_service(self, invoke: Any, security: ClusterSecurity | None) -> object:
@@ -370,9 +358,9 @@ class EmbeddedNode(Openable):
         self._operator.placement = replication.placement
         if self._lone_group is None:
             self._tasks.start_soon(self._stop_on_failure, replication.placement.run)
-            self._tasks.start_soon(replication.engine.run)
+            self._tasks.start_soon(replication.decisions.run)
         else:
-            self._tasks.start_soon(self._stop_on_failure, partial(self._lone_group.run, replication.engine.run))
+            self._tasks.start_soon(self._stop_on_failure, partial(self._lone_group.run, replication.decisions.run))
 
     async def _stop_on_failure(self, task: Callable[[], Awaitable[None]]) -> None:
         try:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orbit_net._node.topology import Topology
     from orbit_net._node.traffic import TrafficMeter
     from orbit_net._operations.transactions import OpenTransactions
-    from orbit_net._transports.transactions.replicated.placement import GroupPlacement
+    from orbit_net._transports.transactions.claims.group_placement import GroupPlacement
     from orbit_net.proto.orbit.node import (
         ChangeGroupRequest,
         ChangeGroupResponse,

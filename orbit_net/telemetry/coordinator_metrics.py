@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._base.observe.coordinators import open_coordinators
 from orbit_net.telemetry.instruments import counter, gauge
@@ -39,7 +39,7 @@ class CoordinatorMetrics:
         self._read: dict[str, list[CoordinatorStatus]] = {}
         """The last statuses by node. A node with shards has several coordinators."""
 
-    def count_fence(self, kind: type[Any], labels: tuple[str, ...], seconds: float) -> None:
+    def count_fence(self, labels: tuple[str, ...]) -> None:
         """Count a fence of a replica."""
         self._tallies.add(_FENCES, *labels)
 

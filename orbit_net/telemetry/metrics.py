@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Self
 from orbit_net._base.fork import notice_fork, reset_in_child
 from orbit_net._base.observe import subjects
 from orbit_net._base.observe.observation import observe_calls, observe_or_count
+from orbit_net._base.observe.transactions import ShortCommit
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import whole
 from orbit_net.observe import TransactionPhase, observe
@@ -113,11 +114,17 @@ class Metrics:
                     actor_metrics.duration_counter(tallies),
                     *actor_metrics.KINDS,
                 ),
-                observe_or_count(self._transactions.count, self._coordinators.count_fence, TransactionPhase),
+                observe_or_count(self._transactions.count, self._count_without_event, TransactionPhase),
                 observe(partial(raft_metrics.count_raft, tallies=tallies), *raft_metrics.KINDS),
             ]
             subjects.listeners.add(self._clear)
         return self
+
+    def _count_without_event(self, kind: type[object], labels: tuple[str, ...], seconds: float) -> None:
+        if kind is ShortCommit:
+            self._transactions.count_commit(len(labels), seconds)
+        else:
+            self._coordinators.count_fence(labels)
 
     def _clear(self, subject: subjects.Subject, name: str) -> None:
         if subject == "breaker":

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import time
+from bisect import bisect_left
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net.telemetry.instruments import gauge, histogram
+from orbit_net.telemetry.registry import COUNTING
 
 if TYPE_CHECKING:
+    from orbit_net._base.observe.histogram import Histogram
     from orbit_net.observe import TransactionPhase
     from orbit_net.telemetry.registry import Tallies
 
@@ -30,6 +34,14 @@ _SINCE: Final = gauge(
 )
 
 INSTRUMENTS: Final = (_PHASE, _DOUBTS, _SINCE)
+_COMMIT: Final = (
+    ("coordinator", "begin", ""),
+    ("coordinator", "prepare", ""),
+    ("participant", "vote", "yes"),
+    ("participant", "commit", "done"),
+    ("coordinator", "decide", "committing"),
+    ("coordinator", "end", "committed"),
+)
 
 
 class TransactionMetrics:
@@ -54,6 +66,21 @@ class TransactionMetrics:
         self._tallies.set(_SINCE, event.node, number=next(iter(doubts.values()), 0))
         if not doubts:  # nodes come and go
             del self._doubts[event.node]
+
+    def count_commit(self, votes: int, seconds: float) -> None:
+        """Count the phases of a commit in one step, as :meth:`count` would from its events."""
+        begin, prepare, *later = self._commit_cells
+        place = bisect_left(begin.bounds, seconds)
+        with COUNTING:
+            begin.counts[0] += 1
+            prepare.counts[0] += 1
+            for cell, times in zip(later, (votes, votes, 1, 1), strict=True):
+                cell.counts[place] += times
+                cell.total += times * seconds
+
+    @cached_property
+    def _commit_cells(self) -> list[Histogram]:
+        return [self._tallies.histograms(_PHASE)[labels] for labels in _COMMIT]
 
     def forget_open(self) -> None:
         """Drop the in-doubt votes, whose outcome will no longer be observed."""

@@ -144,7 +144,7 @@ async def test_group_that_has_lost_a_commit_reports_no_abort_and_the_hosts_resol
         await nodes.start("b")
         await nodes.nodes["c"].wait_ready()
         [identity] = in_doubt(nodes, "b")
-        assert (await engine_of(nodes["c"]).state_in_group(identity)).kind is StateKind.UNKNOWN
+        assert (await engine_of(nodes["c"]).group.state_for_participant(identity)).kind is StateKind.UNKNOWN
         assert await nodes.nodes["b"].resolve_lost("c") == {identity: True}
         assert await nodes.read("a", ANN, TILL) == [70, 130]
 
@@ -154,7 +154,7 @@ async def test_abort_by_the_group_is_final_although_the_coordinator_submits_its_
 
         async def pause(submit):
             [identity] = in_doubt(nodes)
-            state = await engine_of(nodes["b"]).state_in_group(identity)
+            state = await engine_of(nodes["b"]).group.state_for_participant(identity)
             assert state.kind is StateKind.ABORTED
             return await submit()
 

@@ -43,6 +43,22 @@ async def test_function_that_raises_after_reads_of_two_instants_runs_again(tmp_p
 
 
 @everywhere
+async def test_exception_reaches_the_caller_although_an_actor_changes_between_all_reads(tmp_path, hosts):
+    totals = []
+
+    async def audit(transaction):
+        first = await transaction.read(ANN)
+        await elsewhere(lambda: nodes["a"].transact(transfer(1, TILL, ANN)))
+        totals.append(first + await transaction.read(TILL))
+        raise TooLittle(totals[-1])
+
+    async with lone(tmp_path, hosts) as nodes:
+        with pytest.raises(TooLittle, match="200"):
+            await nodes["a"].transact(audit)
+    assert totals == [199, 200]
+
+
+@everywhere
 async def test_block_that_raises_after_two_values_of_one_actor_aborts_as_retryable(tmp_path, hosts):
     async def audit():
         async with nodes["a"].transaction() as transaction:

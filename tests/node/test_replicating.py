@@ -59,7 +59,7 @@ async def test_states_of_a_type_without_a_host_do_not_delay_the_votes_of_another
 
 
 async def test_states_of_two_hosts_move_into_the_group_and_outlive_both_disks(tmp_path, monkeypatch):
-    monkeypatch.setattr("orbit_net._transports.transactions.replicated.placement._BATCH", 50)
+    monkeypatch.setattr("orbit_net._transports.transactions.claims.group_placement._BATCH", 50)
     async with bank(tmp_path, started=False) as nodes:
         balances = await fill(nodes, hosts=SHARED | {"Till": "a"})
         counts = [await replicate_states(name, tmp_path / name, ["Account"]) for name in "ab"]
@@ -91,7 +91,7 @@ async def test_move_is_whole_although_each_request_fails_once(tmp_path, monkeypa
             await submit(client, request, *arguments)
         raise OutcomeUnknown("lost")
 
-    monkeypatch.setattr("orbit_net._transports.transactions.replicated.placement._BATCH", 100)
+    monkeypatch.setattr("orbit_net._transports.transactions.claims.group_placement._BATCH", 100)
     async with bank(tmp_path, "a", started=False) as nodes:
         balances = await fill(nodes)
         await replicate_states("a", tmp_path / "a", "Account")

@@ -32,3 +32,7 @@ class TransactionPhase(Event):
     participants: tuple[Any, ...]
     seconds: float
     fields: list[tuple[str, str]]
+
+
+class ShortCommit:
+    """No event, but the kind under which metrics count all phases of a commit in one step. Its labels are the votes."""

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from orbit_net.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from orbit_net._transports.common.idempotency import IdempotencyKey
 
 
 class FunctionRun:
@@ -16,7 +13,7 @@ class FunctionRun:
 
     __slots__ = ("_token", "is_over", "key")
 
-    def __init__(self, key: IdempotencyKey | None) -> None:
+    def __init__(self, key: str | None) -> None:
         self.key = key
 
     def __enter__(self) -> None:
@@ -37,10 +34,10 @@ def is_repeatable() -> bool:
     return run is not None and not run.is_over
 
 
-def check_own_key(key: IdempotencyKey) -> None:
+def check_own_key(key: str) -> None:
     """Raise :class:`ConfigurationError` if the caller is part of a function whose transaction has that key."""
     run = _current.get()
-    if run is not None and not run.is_over and run.key is not None and run.key.name == key.name:
+    if run is not None and not run.is_over and run.key == key:
         raise ConfigurationError(
             "a transaction inside the function of transact() has the idempotency_key of that call, and would use it "
             'up: give it a key of its own, such as f"{key}/audit"'

@@ -10,7 +10,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Set
+    from collections.abc import Callable, Collection, Mapping, Set
 
     from orbit_net._transports.common.idempotency import IdempotencyKey
 
@@ -78,6 +78,9 @@ class Group(Protocol):
     @property
     def voters(self) -> Set[str]:
         """The names of the voters in this member's log."""
+
+    def members(self) -> Collection[str]:
+        """Return the names of all members, or none while this one's log is empty."""
 
     async def wait_usable(self, timeout: float) -> None:
         """Wait until a leader is known, and all members understand requests. No error leaves a request in doubt."""

@@ -17,7 +17,7 @@ from orbit_net._transports.raft.system.state import MAX_RESULT
 from orbit_net.errors import OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence, Set
+    from collections.abc import Collection, Mapping, Sequence, Set
 
     from orbit_net._transports.common.idempotency import IdempotencyKey
     from orbit_net._transports.raft.node import RaftNode
@@ -60,6 +60,11 @@ class SystemClient:
     def voters(self) -> Set[str]:
         """The names of the voters in this member's log."""
         return self._node.started().core.log.membership.voters
+
+    def members(self) -> Collection[str]:
+        """Return the names of all members, or none while this one's log is empty."""
+        log = self._node.started().core.log
+        return log.membership.members if log.last_index else ()
 
     async def wait_usable(self, timeout: float) -> None:
         """Wait for a leader, and enable system entries."""

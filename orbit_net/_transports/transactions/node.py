@@ -21,11 +21,17 @@ from orbit_net._transports.transactions.claims.agreement import Agreement
 from orbit_net._transports.transactions.claims.claim import lost_ids
 from orbit_net._transports.transactions.claims.peers import ListedPeers
 from orbit_net._transports.transactions.claims.service import ClaimService
-from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator, engine_of
+from orbit_net._transports.transactions.coordinating.coordinator import (
+    CoordinatorView,
+    TransactionCoordinator,
+    engine_of,
+)
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.participating.participants import DurableParticipants, host_of
 from orbit_net._transports.transactions.placement.check import PlacementCheck
 from orbit_net._transports.transactions.placement.custody import Inventory
 from orbit_net._transports.transactions.placement.hosts_resolver import FixedResolver
+from orbit_net._transports.transactions.placement.pause import Pause
 from orbit_net._transports.transactions.postgres.participant import PostgresParticipant
 from orbit_net._transports.transactions.sending.grpc_transport import GrpcTransactionMessageSender, messenger_of
 from orbit_net._transports.transactions.serving.service import TransactionService, wiring_of
@@ -98,7 +104,6 @@ class TransactionNode(Openable):
     """
 
     _served_as = "node.service"
-    _coordinator_class = TransactionCoordinator
 
     def __init__(
         self,
@@ -141,11 +146,17 @@ class TransactionNode(Openable):
         """Sends transaction messages to other nodes, through its ``pool``."""
         self.participants = DurableParticipants(node_id, self.sender, log=votes, config=participant_config)
         """The participants that this node hosts, with their states and votes."""
+        host, pause = host_of(self.participants), Pause(node_id)
+        fixed = resolver if isinstance(resolver, FixedResolver) else None
+        actors = None if fixed is None else fixed.replicated
         if shared_log is None:
-            self.coordinator = self._coordinator_class(node_id, self.sender, log=log, config=config)
-            """Runs transactions, as with ``transact()`` and ``snapshot()``."""
-        else:
-            self.coordinator = _replica(node_id, self.sender, shared_log, config)
+            engine = CoordinatorEngine(
+                node_id, self.sender, log=log, config=config, actors=actors, before_begin=pause.wait_resumed
+            )
+        else:  # uvicorn and gunicorn stop all workers of an EmbeddedNode if one fails to start
+            engine = _replica(node_id, self.sender, shared_log, config, may_open_in_outage=fixed is not None)
+        self.coordinator: TransactionCoordinator = CoordinatorView(engine, host)
+        """Runs transactions, as with ``transact()`` and ``snapshot()``."""
         self.service = TransactionService(
             node_id,
             self.participants,
@@ -155,21 +166,22 @@ class TransactionNode(Openable):
             security=security,
         )
         """The gRPC service that other nodes call. It also lists and resolves the transactions that are in doubt."""
-        wiring, host, messenger = wiring_of(self.service), host_of(self.participants), messenger_of(self.sender)
+        wiring, messenger = wiring_of(self.service), messenger_of(self.sender)
         assert messenger is not None
+        if fixed is not None:
+            messenger.voters = fixed.voters
         self._branch_recovery = wiring.recovery
         if shared_log is not None:
             host.is_on_replica = True
             messenger.deliver_in_process(wiring.broadcast_in_process)
-        engine_of(self.coordinator).one_phase.host = host
         self._placement = PlacementCheck(node_id, self._resolver, Inventory(self.participants))
         self._agreement: Agreement | None = None
         lost = lost_ids(replaces)
         if isinstance(resolver, StaticNodeResolver) and (shared_log or local_directory(votes)):
-            peers = ListedPeers(node_id, resolver, is_fixed=isinstance(resolver, FixedResolver))
-            claims = ClaimService(peers, shared_log or partial(_directory_of, votes), security)
+            peers = ListedPeers(node_id, resolver, is_fixed=fixed is not None)
+            claims = ClaimService(peers, shared_log or partial(_directory_of, votes), security, actors)
             wiring.further_handlers = claims.__mapping__()
-            self._agreement = Agreement(peers, host, messenger, self._placement, claims, lost)
+            self._agreement = Agreement(peers, host, messenger, self._placement, claims, pause, lost)
         elif lost:
             raise ConfigurationError("replaces needs a node with a folder and a StaticNodeResolver: omit it")
         self._admission = self._agreement or self._placement
@@ -332,18 +344,21 @@ def _directory_of(votes: VoteLog | None) -> Path:
 
 
 def _replica(
-    node_id: NodeId, sender: GrpcTransactionMessageSender, url: object, config: TransactionConfig | None
-) -> TransactionCoordinator:
+    node_id: NodeId,
+    sender: GrpcTransactionMessageSender,
+    url: object,
+    config: TransactionConfig | None,
+    *,
+    may_open_in_outage: bool,
+) -> CoordinatorEngine:
     if not isinstance(url, str):
         raise invalid_argument("shared_log", url, "a PostgreSQL connection string", secret=True)
     if not url.strip():  # an unset variable must not select libpq's default database
         raise ConfigurationError("shared_log is empty; it must be a PostgreSQL connection string")
     try:
-        from orbit_net._transports.transactions.replicas.coordinator import (  # noqa: PLC0415 - rarely used
-            CoordinatorReplica,
-            SharedLogCoordinator,
-        )
+        from orbit_net._transports.transactions.replicas.coordinator import CoordinatorReplica  # noqa: PLC0415 - rarely used
         from orbit_net._transports.transactions.replicas.postgres_log import PostgresLog  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:
         raise ConfigurationError(f"shared_log needs {error.name}: {install_command('postgres')}") from None
-    return SharedLogCoordinator(CoordinatorReplica(node_id, sender, PostgresLog(url, node_id), config=config))
+    log = PostgresLog(url, node_id)
+    return CoordinatorReplica(node_id, sender, log, config=config, may_open_in_outage=may_open_in_outage)

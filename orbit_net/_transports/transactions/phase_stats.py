@@ -1,4 +1,4 @@
-"""Emits the observer events of transactions. Imported only when there is an observer."""
+"""Emits the observer events of transactions."""
 
 from __future__ import annotations
 
@@ -7,19 +7,18 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from orbit_net._base.observe.topics import observed
-from orbit_net._base.observe.transactions import TransactionPhase
+from orbit_net._base.observe.transactions import ShortCommit, TransactionPhase
 from orbit_net._transports.common.model.message import context_of
 from orbit_net._transports.transactions.core.history import ParticipantState
 from orbit_net._transports.transactions.core.messages import Acknowledge, Commit, Prepare, Vote, VoteKind
-from orbit_net._transports.transactions.transaction_id import as_text
+from orbit_net._transports.transactions.transaction_id import TransactionId, as_text, name_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
+    from orbit_net._transports.transactions.core.drafts import Draft
     from orbit_net._transports.transactions.core.messages import Abort, TransactionMessage
     from orbit_net._transports.transactions.core.participant import ParticipantCore
-    from orbit_net._transports.transactions.core.transaction import Transaction
-    from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId
 
 
@@ -38,15 +37,60 @@ def emit_phase(
         observed.transactions.tell(TransactionPhase(*facts))
 
 
-def emit_begin(transaction: Transaction, node: NodeId) -> TransactionId:
+def emit_begin(identity: TransactionId, node: NodeId) -> TransactionId:
     """Emit the "begin" phase, and return the transaction's ID with the trace context that observers added."""
     fields: list[tuple[str, str]] = []
     if observed.transactions is not None:
-        facts = transaction.id, "coordinator", "begin", str(node), "", (), 0.0, fields
-        observed.transactions.tell(TransactionPhase(*facts))
-    if fields:
-        transaction.id = replace(transaction.id, context=context_of(fields))
-    return transaction.id
+        observed.transactions.tell(TransactionPhase(identity, "coordinator", "begin", str(node), "", (), 0.0, fields))
+    return replace(identity, context=context_of(fields)) if fields else identity
+
+
+def emit_commits(identity: TransactionId, node: NodeId, actors: Iterable[AddressableReference]) -> None:
+    """Emit the phases of participants that have voted and committed in one step."""
+    for actor in actors:
+        emit_phase("participant", "vote", identity, node, [actor], "yes")
+        emit_phase("participant", "commit", identity, node, [actor], "done")
+
+
+class ShortTransaction:
+    """Emits the phases of a transaction that commits in one step on ``node``, or in one entry of its group.
+
+    Its ID is in no log, so a query gets UNKNOWN. If only metrics observe it, a commit needs neither an ID nor events.
+    """
+
+    def __init__(self, node: NodeId, drafts: Sequence[Draft]) -> None:
+        self._node = node
+        self._drafts = drafts
+        self._began = time.time()
+        self._audience = observed.transactions
+        self._identity = None if self._audience is None or self._audience.only_counts else self._begin()
+
+    @property
+    def _actors(self) -> list[AddressableReference]:
+        return list(dict.fromkeys(as_text(draft[0]) for draft in self._drafts))
+
+    def _begin(self) -> TransactionId:
+        identity = emit_begin(TransactionId.generate(self._node, now_ms=int(self._began * 1_000)), self._node)
+        emit_phase("coordinator", "prepare", identity, self._node, self._actors)
+        return identity
+
+    def commit(self) -> None:
+        """Emit the phases of a commit."""
+        if self._identity is not None:
+            actors = self._actors
+            emit_commits(self._identity, self._node, actors)
+            emit_phase("coordinator", "decide", self._identity, self._node, actors, "committing")
+            emit_phase("coordinator", "end", self._identity, self._node, actors, "committed")
+        elif self._audience is not None:
+            names = {name_of(draft[0]) for draft in self._drafts}
+            self._audience.count(ShortCommit, ("yes",) * len(names), max(0.0, time.time() - self._began))
+
+    def fail(self, refusing: AddressableReference | None = None, *, is_aborted: bool) -> None:
+        """Emit the phases of an abort, or of an unknown outcome."""
+        identity = self._identity or self._begin()
+        if refusing is not None:
+            emit_phase("participant", "vote", identity, self._node, [refusing], "no")
+        emit_phase("coordinator", "end", identity, self._node, self._actors, "aborted" if is_aborted else "unknown")
 
 
 def emit_response(core: ParticipantCore, message: TransactionMessage, phase: str | None = None) -> None:

@@ -175,7 +175,7 @@ async def outcomes_of_scripts(*, in_one_phase):
         node = nodes.nodes["a"]
         node.participants._host._behaviours["Account-a"] = script
         if not in_one_phase:
-            coordinator._engine.one_phase.host = None
+            coordinator._committers._one_phase._host = None
         USER.set("ann")
         before, _ = logs.writes("a")
         for _ in range(120):

@@ -33,7 +33,6 @@ from orbit_net._transports.transactions.claims.client import LONG_TIMEOUT, TIMEO
 from orbit_net._transports.transactions.claims.peers import hosts_by_name
 from orbit_net._transports.transactions.claims.plan import Plan, plan_claim
 from orbit_net._transports.transactions.claims.rules import Judge, obsolete_replaces
-from orbit_net._transports.transactions.placement.pause import Pause
 from orbit_net._transports.transactions.storage.disk import DiskVoteLog
 from orbit_net._transports.transactions.storage.marks import REPLICATING, read_mark
 from orbit_net._transports.transactions.storage.starts import add_start, add_step, read_steps
@@ -47,6 +46,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.claims.service import ClaimService
     from orbit_net._transports.transactions.participating.host import ParticipantHost
     from orbit_net._transports.transactions.placement.check import PlacementCheck
+    from orbit_net._transports.transactions.placement.pause import Pause
     from orbit_net._transports.transactions.sending.messenger import Messenger
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference, NodeId, NodeStatus
@@ -80,12 +80,13 @@ class Agreement:
         messenger: Messenger,
         placement: PlacementCheck,
         service: ClaimService,
+        pause: Pause,
         replaces: tuple[int, ...],
     ) -> None:
         self.service = service
         self.failure: OrbitError | None = None
         """Why the node must stop."""
-        self.pause = Pause(peers.own)
+        self.pause = pause
         self._peers = peers
         self._host = host
         self._placement = placement

@@ -58,19 +58,16 @@ class ClaimRecord:
     It is not cached: several workers may share it, and an operator may delete it. Methods raise :class:`StorageError`.
     """
 
-    def __init__(self, peers: Peers, storage: Callable[[], Path] | str) -> None:
+    def __init__(self, peers: Peers, storage: Callable[[], Path] | str, replicated_types: Iterable[str] = ()) -> None:
         self._name = str(peers.own)
         self._hosts = hosts_by_name(peers) if peers.is_fixed else {}  # a list that is half filled proves nothing
+        self._hosts |= dict.fromkeys(replicated_types, (GROUP,))
         self._store = _store_of(storage, self._name)
         self._lock = anyio.Lock()
 
     async def read(self) -> Judge:
         """Return the rules with the current record."""
         return Judge(self._name, self._hosts, await run_to_completion(self._store.read))
-
-    def expect_in_group(self, actor_types: Iterable[str]) -> None:
-        """Add the node's replicated types to the hosts of its arguments."""
-        self._hosts |= dict.fromkeys(actor_types, (GROUP,))
 
     async def record_group(self, actor_type: str) -> None:
         """Record that the Raft group has the states of a type, in place of any former hosts."""

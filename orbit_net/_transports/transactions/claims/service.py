@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from orbit_net._transports.transactions.claims.peers import Peers
     from orbit_net._transports.transactions.claims.record import ClaimRecord
+    from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net.proto.orbit.embedded import Claim, Route
     from orbit_net.security import ClusterSecurity
 
@@ -33,18 +34,24 @@ class ClaimService(ClaimServiceBase):
     A node whose list is not fixed also responds to an unlisted caller, which may be a host that it does not use. It
     stores no such claim.
 
+    ``actors`` are the node's replicated actors. ``members`` returns the members of its Raft group, if it has no actors.
+
     Attributes:
-        group_members: Returns the members of the node's Raft group.
-        replicated_types: The actor types that the node replicates.
-        moving_types: Returns those whose states it has yet to move into the group.
         on_peer_start: Called with a peer that is about to listen.
         own_objection: Returns why the node's own states contradict its list, which no new host may then rely on.
     """
 
-    def __init__(self, peers: Peers, storage: Callable[[], Path] | str, security: ClusterSecurity | None) -> None:
-        self.group_members: Callable[[], Collection[str]] = tuple
-        self.replicated_types: Collection[str] = ()
-        self.moving_types: Callable[[], Collection[str]] = tuple
+    def __init__(
+        self,
+        peers: Peers,
+        storage: Callable[[], Path] | str,
+        security: ClusterSecurity | None,
+        actors: ReplicatedActors | None = None,
+        members: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        self._members = members if actors is None else actors.group.members
+        self._replicated_types = () if actors is None else actors.types
+        self._moving_types = frozenset() if actors is None else actors.moving
         self.on_peer_start: Callable[[NodeId], None] = lambda peer: None
         self.own_objection: Callable[[], Awaitable[str | None]] | None = None
         self._peers = peers
@@ -56,7 +63,7 @@ class ClaimService(ClaimServiceBase):
         """The claims that this node has accepted."""
         from orbit_net._transports.transactions.claims.record import ClaimRecord  # noqa: PLC0415 - only beside transactions
 
-        return ClaimRecord(self._peers, self._storage)
+        return ClaimRecord(self._peers, self._storage, self._replicated_types)
 
     async def check_claim(self, request: Claim) -> ClaimResponse:
         """Return the objection to a peer's claim. Any error leaves that peer waiting."""
@@ -82,14 +89,14 @@ class ClaimService(ClaimServiceBase):
         self._authenticate(request)
         hosted = [actor_type for actor_type, nodes in self._peers.hosts.items() if self._peers.own in nodes]
         return NodeDescription(
-            members=sorted(self.group_members()),
+            members=sorted(self._members()),
             actor_types=hosted,
-            replicated_types=sorted(self.replicated_types),
+            replicated_types=sorted(self._replicated_types),
             stored=await self._stored(request.actor_types) if request.actor_types else [],
         )
 
     async def _stored(self, actor_types: Collection[str]) -> list[Placement]:
-        moving = set(self.moving_types())
+        moving = set(self._moving_types)
         try:
             judge = await self.record.read()
         except StorageError as error:

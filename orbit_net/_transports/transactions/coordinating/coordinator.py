@@ -21,13 +21,15 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._base.aio.slices import for_each
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json
+from orbit_net._base.validation import duration
 from orbit_net._transports.common.idempotency import NEEDS_KEY
-from orbit_net._transports.transactions.coordinating.attempts import Attempts
-from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine, check_not_repeated
-from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, operations_of
-from orbit_net._transports.transactions.coordinating.snapshots import distinct_actors, for_each
+from orbit_net._transports.transactions.coordinating.committers import Committers
+from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
+from orbit_net._transports.transactions.coordinating.snapshots import distinct_actors
+from orbit_net._transports.transactions.core.drafts import drafts_of
 from orbit_net.errors import ConfigurationError, TransactionRefused
 
 if TYPE_CHECKING:
@@ -37,7 +39,9 @@ if TYPE_CHECKING:
 
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import TransactionConfig
-    from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction, OperationLike
+    from orbit_net._transports.transactions.coordinating.one_phase import OwnHost
+    from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
+    from orbit_net._transports.transactions.core.drafts import OperationLike
     from orbit_net._transports.transactions.core.messages import (
         Acknowledge,
         TransactionOperation,
@@ -75,8 +79,6 @@ class TransactionCoordinator(Openable):
         await coordinator.transact([(alice, "debit", {"amount": 100}), (bob, "credit", {"amount": 100})])
     """
 
-    _engine_class = CoordinatorEngine
-
     def __init__(
         self,
         node_id: NodeId,
@@ -86,7 +88,8 @@ class TransactionCoordinator(Openable):
         config: TransactionConfig | None = None,
         random: Random | None = None,
     ) -> None:
-        self._engine = self._engine_class(node_id, sender, log=log, config=config, random=random)
+        self._engine = CoordinatorEngine(node_id, sender, log=log, config=config, random=random)
+        self._committers = Committers(self._engine, None)
 
     @property
     def node_id(self) -> NodeId:
@@ -165,7 +168,7 @@ class TransactionCoordinator(Openable):
         ``previous_attempts`` has priority for locks. Raises :class:`TransactionRefused` if ``config.max_transactions``
         transactions are already unfinished.
         """
-        return await self._engine.begin_transaction(timeout=timeout, previous_attempts=previous_attempts)
+        return await self._engine.begin(self._engine.new_attempt(timeout, previous_attempts))
 
     async def add_operation(self, transaction_id: TransactionId, operation: TransactionOperation) -> None:
         """Add an operation to a transaction. Nothing is sent until the commit. If cancelled, it is not added.
@@ -206,7 +209,7 @@ class TransactionCoordinator(Openable):
         Raises like :meth:`commit_transaction`. An exception from the block propagates, unless the block's reads may not
         have been of one instant. It is then the cause of a ``retryable`` :class:`TransactionAborted`.
         """
-        return self._engine.transaction(timeout, previous_attempts, Attempt())
+        return self._engine.transaction(self._engine.new_attempt(timeout, previous_attempts))
 
     @overload
     async def transact(
@@ -284,25 +287,16 @@ class TransactionCoordinator(Openable):
         """
         if idempotency_ttl is not None and idempotency_key is None:
             raise ConfigurationError(NEEDS_KEY)
-        attempts = self._attempts(within, vote_timeout, idempotency_key, idempotency_ttl)
         if callable(operations):
             if request is not None and idempotency_key is None:
                 raise ConfigurationError("request= has no effect without an idempotency_key")
-            return await attempts.run(operations, request)
+            return await self._committers.run(
+                operations, request, within, vote_timeout, idempotency_key, idempotency_ttl
+            )
         if request is not None:
             raise ConfigurationError("request= is only for a function: a list of operations is its own request")
-        checked = operations_of(operations, self.config.max_operations)
-        if idempotency_key is None:
-            check_not_repeated(checked)
-        return await attempts.commit(checked)
-
-    def _attempts(self, within: Timeout, vote_timeout: Timeout, key: str | None, ttl: Timeout) -> Attempts:
-        if key is not None:
-            raise ConfigurationError(
-                f"an idempotency_key needs a Raft group to store it, and {self.node_id} is a member of none. Use an "
-                "EmbeddedNode with data=, and give it a participant without a host, or a state_machine"
-            )
-        return Attempts(self._engine, within, vote_timeout)
+        drafts = drafts_of(operations, self._engine.config.max_operations)
+        return await self._committers.commit(drafts, within, vote_timeout, idempotency_key, idempotency_ttl)
 
     async def read(self, transaction_id: TransactionId, actor: AddressableReference) -> Any:
         """Return an actor's committed state, and add it to the transaction's read set.
@@ -311,7 +305,7 @@ class TransactionCoordinator(Openable):
         sender's error if the actor is unreachable, :class:`TransactionRefused` if it cannot be read or the transaction
         has already changed it, and otherwise like :meth:`add_operation`.
         """
-        return await self._engine.read(transaction_id, actor, Attempt())
+        return await self._engine.read(transaction_id, actor, self._engine.new_attempt())
 
     @checkpoint_failures
     async def snapshot(
@@ -325,13 +319,15 @@ class TransactionCoordinator(Openable):
 
         Raises like :meth:`commit_transaction`, at the latest about 2 s after ``within``, which is 30 s by default.
         """
-        engine, attempts = self._engine, self._attempts(within, None, None, None)
+        engine = self._engine
         wanted, is_replicated = await distinct_actors(actors, self.config.max_operations, engine.replicated_types)
         if not wanted:
+            if within is not None:
+                duration("within", within)
             await checkpoint()
             engine.check_serving()
             return {}
-        texts = await attempts.snapshot(wanted, is_replicated=is_replicated)
+        texts = await self._committers.snapshot(wanted, within, is_replicated=is_replicated)
         states = {}
 
         def parse(actor: AddressableReference) -> None:
@@ -373,6 +369,14 @@ class TransactionCoordinator(Openable):
 
     def __repr__(self) -> str:
         return f"<TransactionCoordinator {self.node_id} {self._engine.driver.state}, {self.under_way} transactions>"
+
+
+class CoordinatorView(TransactionCoordinator):
+    """The coordinator of a node, which has built the ``engine`` and has the participants of ``host``."""
+
+    def __init__(self, engine: CoordinatorEngine, host: OwnHost | None = None) -> None:
+        self._engine = engine
+        self._committers = Committers(engine, host)
 
 
 def engine_of(coordinator: TransactionCoordinator) -> CoordinatorEngine:

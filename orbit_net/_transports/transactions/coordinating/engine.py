@@ -21,11 +21,11 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import Timeout, duration, instance
 from orbit_net._transports.common.feature_settings import TransactionConfig
 from orbit_net._transports.common.repetition import is_repeatable, repeated_write
+from orbit_net._transports.transactions.attempt import Attempt
 from orbit_net._transports.transactions.coordinating.core import DispatchedCore
 from orbit_net._transports.transactions.coordinating.dispatcher import Dispatcher, is_not_found
 from orbit_net._transports.transactions.coordinating.failures import by_precedence, has_failure
-from orbit_net._transports.transactions.coordinating.one_phase import OnePhase
-from orbit_net._transports.transactions.coordinating.open_transaction import Attempt, OpenTransaction
+from orbit_net._transports.transactions.coordinating.open_transaction import OpenTransaction
 from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
 from orbit_net._transports.transactions.core.commits import first_number
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
@@ -46,6 +46,8 @@ from orbit_net._transports.transactions.core.records import Decided
 from orbit_net._transports.transactions.core.texts import check_actor
 from orbit_net._transports.transactions.core.transaction import Phase
 from orbit_net._transports.transactions.core_driver import CoreDriver
+from orbit_net._transports.transactions.phase_stats import emit_begin, emit_phase
+from orbit_net._transports.transactions.replicated.decisions import GroupDecisions
 from orbit_net._transports.transactions.report import Report, ReportedParticipants
 from orbit_net._transports.transactions.sending.grpc_transport import manual_state
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
@@ -56,6 +58,7 @@ from orbit_net._transports.transactions.storage.log import MemoryLog, MemoryVote
 from orbit_net._transports.transactions.transaction_id import (
     TransactionId,
     find_id,
+    is_decided_by_group,
     is_marked,
     marked_uuid,
     random_uuid,
@@ -81,6 +84,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.read_set import ReadSet
     from orbit_net._transports.transactions.core.records import DecisionRecord, StoredDecisions
     from orbit_net._transports.transactions.core.transaction import Transaction
+    from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net._transports.transactions.storage.log import DecisionLog
     from orbit_net._transports.transactions.transport import BroadcastResult, Delivery, TransactionMessageSender
     from orbit_net.model import NodeId
@@ -93,20 +97,13 @@ _REFUSED_REMEDY: Final = (
 )
 
 
-def check_not_repeated(operations: Iterable[TransactionOperation]) -> None:
-    """Raise :class:`ConfigurationError` if another transaction's function would commit these changes in each run."""
-    if is_repeatable() and not all(map(is_read, operations)):
-        raise repeated_write("commit another transaction")
-
-
 class CoordinatorEngine(Openable):
     """Implements :class:`~orbit_net.transactions.TransactionCoordinator`, which documents the methods of the same name.
 
-    The node's other parts call it directly.
+    The node's other parts call it directly. On a member of a Raft group, ``actors`` are those of the group.
     """
 
-    _core_class = DispatchedCore
-    replicated_types: Collection[str] = ()
+    _core_class: Callable[[NodeId, TransactionConfig, Callable[[Transaction], None]], DispatchedCore] = DispatchedCore
 
     def __init__(
         self,
@@ -116,6 +113,8 @@ class CoordinatorEngine(Openable):
         log: DecisionLog | None = None,
         config: TransactionConfig | None = None,
         random: Random | None = None,
+        actors: ReplicatedActors | None = None,
+        before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint,
     ) -> None:
         self.node_id = node_id
         instance("config", config, TransactionConfig)
@@ -124,7 +123,7 @@ class CoordinatorEngine(Openable):
         if isinstance(log, DiskLog):
             log.belong_to(node_id)
         self.config = config or TransactionConfig()
-        self._core = self._core_class(node_id, self.config)
+        self._core = self._core_class(node_id, self.config, self._record)
         self._sender = sender
         self.driver: CoreDriver[DecisionRecord] = CoreDriver(
             "a coordinator",
@@ -134,9 +133,11 @@ class CoordinatorEngine(Openable):
             publish=self._publish,
             failed=self._on_log_failed,
         )
-        self._dispatcher = Dispatcher(Route(sender), self.driver, self.config)
+        self.route = Route(sender)
+        self._dispatcher = Dispatcher(self.route, self.driver, self.config)
         self._core.dispatcher = self._dispatcher
-        self.one_phase = OnePhase(self, self._dispatcher.route)
+        self.group = None if actors is None else GroupDecisions(actors, self._core, self.driver)
+        self.replicated_types: Collection[str] = () if actors is None else actors.types
         self.submitted = 0
         """The transactions in flight that have bypassed the core."""
         self._has_log = log is not None
@@ -151,7 +152,7 @@ class CoordinatorEngine(Openable):
         self._functions: dict[TransactionId, anyio.CancelScope] = {}
         self.wait_for_log: Callable[[], Awaitable[None]] | None = None
         """Of a coordinator that may open in an outage of its log: waits until a transaction can begin."""
-        self.before_begin: Callable[[], Awaitable[None]] = anyio.lowlevel.checkpoint
+        self.before_begin = before_begin
         """Waits until a transaction may begin. Always a checkpoint."""
 
     # --- lifecycle -------------------------------------------------------------------------------
@@ -252,6 +253,11 @@ class CoordinatorEngine(Openable):
         self.check_serving()
         transaction_id = find_id(transaction_id, self._core.refused)
         self.driver.do(self._core.forget(transaction_id))
+        await self._sync()
+        if self.group is not None:
+            await self.group.delete_forgotten()
+
+    async def _sync(self) -> None:
         try:
             await self.driver.sync()
         except StorageError as error:
@@ -282,28 +288,26 @@ class CoordinatorEngine(Openable):
 
     # --- application interface -------------------------------------------------------------------
 
-    async def begin_transaction(self, *, timeout: Timeout = None, previous_attempts: int = 0) -> TransactionId:
+    def new_attempt(self, timeout: Timeout = None, previous_attempts: int = 0) -> Attempt:
+        """Return the attempt of a transaction that the program repeats itself."""
+        return Attempt(self.config.timeout if timeout is None else duration("timeout", timeout), previous_attempts)
+
+    async def begin(self, attempt: Attempt) -> TransactionId:
         """Start a transaction and return its ID."""
-        return await self._begin(timeout, previous_attempts, Attempt())
-
-    async def _deciding_group(self, attempt: Attempt) -> int | None:
-        """Return the cluster ID of the Raft group that is to decide a transaction. Only a subclass has one."""
-        return None
-
-    async def _begin(self, timeout: Timeout, previous_attempts: int, attempt: Attempt) -> TransactionId:
-        votes = None if timeout is None else duration("timeout", timeout)
         await self.before_begin()
-        group = await self._deciding_group(attempt)
+        group = None
+        if self.group is not None and self.group.decides(attempt):
+            self.check_serving()
+            group = await self.group.cluster_id(attempt)
         self.check_serving()
         if not self._has_log:
             raise without_log(f"{self.node_id} cannot coordinate transactions", "log=MemoryLog()")
-        identity = self.new_id(previous_attempts, group=group)
-        self._core.begin(identity, current_backend().clock(), votes)
+        identity = self.new_id(attempt.number, group=group)
+        self._core.begin(identity, current_backend().clock(), attempt.timeout)
         self.driver.nudge()
         if observed.transactions is not None:
-            from orbit_net._transports.transactions.phase_stats import emit_begin  # noqa: PLC0415 - loaded only when observed
-
-            identity = emit_begin(self._core.transactions[identity], self.node_id)
+            transaction = self._core.transactions[identity]
+            identity = transaction.id = emit_begin(identity, self.node_id)
         return identity
 
     def new_id(self, previous_attempts: int = 0, *, group: int | None = None) -> TransactionId:
@@ -335,7 +339,7 @@ class CoordinatorEngine(Openable):
     @checkpoint_failures
     async def commit_transaction(self, transaction_id: TransactionId) -> TransactionState:
         """Commit a transaction, and wait for its outcome."""
-        attempt = Attempt()
+        attempt = self.new_attempt()
         self._finish_operations(self._core.transactions.get(transaction_id), attempt)
         return (await self._commit(transaction_id, attempt)).result()
 
@@ -343,14 +347,37 @@ class CoordinatorEngine(Openable):
         """Check and complete the operations that a program has added, before their commit."""
         if transaction is None or transaction.phase is not Phase.ACTIVE:
             return  # the commit reports it
-        if attempt.key is None:
-            check_not_repeated(transaction.operations.values())
+        if attempt.key is None and is_repeatable() and not all(map(is_read, transaction.operations.values())):
+            raise repeated_write("commit another transaction")
         if transaction.reads is not None:
             transaction.reads.attach_initial_states(
                 transaction.operations, is_retry=transaction.id.previous_attempts > 0
             )
 
     async def _commit(self, transaction_id: TransactionId, attempt: Attempt) -> OutcomeWaiter:
+        self.check_serving()
+        transaction, group = self._core.transactions.get(transaction_id), self.group
+        is_active = transaction is not None and transaction.phase is Phase.ACTIVE
+        if group is None or transaction is None or not (is_active and is_decided_by_group(transaction.id)):
+            return await self._prepare(transaction_id)
+        try:
+            proposal = await group.propose(transaction, attempt)
+        except BaseException as error:
+            reason = str(error) if isinstance(error, TransactionAborted) else "the caller was cancelled"
+            self._abort_if_undecided(transaction_id, reason)
+            raise
+        waiter = await self._prepare(transaction_id)
+        if proposal.error is not None:
+            raise proposal.error
+        if not (proposal.is_submitted or waiter.retryable or waiter.error):
+            await group.check_reads(proposal, attempt.wait_limit(transaction.timeout))
+        return waiter
+
+    def _record(self, transaction: Transaction) -> None:
+        assert self.group is not None
+        self._context_of(transaction.id).copy().run(self.group.record, transaction)
+
+    async def _prepare(self, transaction_id: TransactionId) -> OutcomeWaiter:
         # No checkpoint before this reaches the core: a cancellation there would leave the transaction unfinished.
         self.check_serving()
         effects = self._core.commit(transaction_id, current_backend().clock())
@@ -383,11 +410,9 @@ class CoordinatorEngine(Openable):
         self.driver.do(self._core.abort(transaction_id, reason, anyio.current_time()))
 
     @asynccontextmanager
-    async def transaction(
-        self, timeout: Timeout, previous_attempts: int, attempt: Attempt
-    ) -> AsyncIterator[OpenTransaction]:
+    async def transaction(self, attempt: Attempt) -> AsyncIterator[OpenTransaction]:
         """Run a block as a transaction, which commits on normal exit and aborts on an exception."""
-        identity = await self._begin(timeout, previous_attempts, attempt)
+        identity = await self.begin(attempt)
         transaction = self._core.transactions[identity]
         opened = OpenTransaction(self, identity, attempt)
         try:
@@ -417,20 +442,22 @@ class CoordinatorEngine(Openable):
         reads = transaction.reads
         if reads is None or transaction.phase is not Phase.ACTIVE or error in attempt.failed_reads:
             return
-        if reads.is_one_instant:
+        actors = list(dict.fromkeys(each.target_actor for each in reads.operations))
+        if reads.is_one_instant or all(actor in attempt.view for actor in actors):
             return
         self._abort_if_undecided(transaction.id, "the transaction block raised an exception")
         cause = "an actor has changed between them"
         if not reads.has_changed:
-            timeout, check = attempt.wait_limit(transaction.timeout), Attempt(deadline=attempt.deadline)
+            check = Attempt(attempt.wait_limit(transaction.timeout), attempt.number, attempt.deadline)
             try:
-                async with self.transaction(timeout, transaction.id.previous_attempts, check) as validation:
+                async with self.transaction(check) as validation:
                     self.add_operations(validation.id, reads.operations)
             except OrbitError as failure:
                 cause = str(failure)
             else:
                 return
         attempt.is_committing = True
+        attempt.torn = actors
         reason = f"it has raised {type(error).__name__} after reads that may not be of one instant: {cause}"
         raise TransactionAborted(reason, retryable=True) from error
 
@@ -438,14 +465,14 @@ class CoordinatorEngine(Openable):
         """Raise :class:`TransactionAborted` before any Prepare, if a participant's node or database is still down."""
         if transaction.id not in self._core.transactions or not self.serving:
             return  # the commit reports it
-        obstacle = await self._dispatcher.route.find_outage(transaction.id, self._hosted_actors(transaction))
+        hosted = [
+            each for each in transaction.participants.values() if each.addressable_type not in self.replicated_types
+        ]
+        obstacle = await self.route.find_outage(transaction.id, hosted)
         if obstacle is not None and anyio.current_time() < until and transaction.phase is Phase.ACTIVE and self.serving:
             self._abort_if_undecided(transaction.id, obstacle.reason)
             attempt.skipped_for = obstacle
             raise TransactionAborted(obstacle.reason, retryable=True)
-
-    def _hosted_actors(self, transaction: Transaction) -> list[AddressableReference]:
-        return list(transaction.participants.values())
 
     @contextmanager
     def while_active(self, identity: TransactionId) -> Iterator[None]:
@@ -467,12 +494,18 @@ class CoordinatorEngine(Openable):
         instance("actor", actor, AddressableReference, optional=False)
         check_actor("the actor", actor)
         reads = self._core.check_read(transaction_id, actor)
-        text = await self._read_text(transaction_id, actor, reads, attempt.wait_limit(self.config.resend_max))
+        timeout = attempt.wait_limit(self.config.resend_max)
+        if (text := attempt.view.get(actor)) is not None:
+            reads.has_hosted = True  # likewise, only a validation can relate it to a later read
+        elif self.group is not None and actor.addressable_type in self.replicated_types:
+            text = await self.group.actors.read(actor, reads, timeout)
+        else:
+            text = await self._read_hosted(transaction_id, actor, reads, timeout)
         await anyio.lowlevel.checkpoint()
         self.check_serving()
         return read_json(self._core.add_read(transaction_id, random_uuid(), actor, text))
 
-    async def _read_text(
+    async def _read_hosted(
         self, transaction_id: TransactionId, actor: AddressableReference, reads: ReadSet, timeout: float
     ) -> str:
         answer = await self._sender.send_message(actor, Read(transaction_id), timeout=timeout)
@@ -504,10 +537,9 @@ class CoordinatorEngine(Openable):
         state = self._core.outcome(transaction_id)
         if state is FORGOTTEN and self._is_manual(transaction_id):
             state = NOT_COORDINATED
-        try:
-            await self.driver.sync()
-        except StorageError as error:
-            raise TransactionInDoubt(str(error)) from error
+        await self._sync()
+        if self.group is not None and is_decided_by_group(transaction_id) and self._core.get(transaction_id) is None:
+            return await self.group.state_for_program(transaction_id)
         return state
 
     def _is_manual(self, identity: TransactionId) -> bool:
@@ -539,6 +571,8 @@ class CoordinatorEngine(Openable):
             _log.warning(
                 "the commit of %s was refused by %r. %s", news.transaction_id, news.state.details, _REFUSED_REMEDY
             )
+        if self.group is not None:
+            self.group.notice_finished()
         waiter = self._waiters.get(news.transaction_id)
         if waiter is not None:
             waiter.update_state(news)
@@ -546,8 +580,6 @@ class CoordinatorEngine(Openable):
             self._functions[news.transaction_id].cancel()
 
     def _emit(self, phase: str, identity: TransactionId, outcome: str = "") -> None:
-        from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
-
         known = self._core.get(identity)
         actors = (*known.participants, *known.replicated) if known else ()
         emit_phase("coordinator", phase, identity, self.node_id, actors, outcome)
@@ -575,7 +607,7 @@ class CoordinatorEngine(Openable):
         has_timed_out = False
         responses: Iterable[tuple[AddressableReference, Delivery]] = result.deliveries.items()
         if isinstance(outgoing.message, Prepare) and has_failure(result):
-            self._dispatcher.route.record_outages(identity, result)
+            self.route.record_outages(identity, result)
             responses = by_precedence(result, outgoing.message.operations)
         for target, delivery in responses:
             if isinstance(delivery.reply, (Vote, Acknowledge)):

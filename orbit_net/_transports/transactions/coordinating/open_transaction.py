@@ -1,96 +1,21 @@
-"""The operations of a transaction as a program gives them: one by one in a block, or as a list."""
+"""The operations of a transaction as a program gives them: one by one, in a block or a function."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
-
-import anyio
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.transactions.core.messages import TransactionOperation, TransactionState
 from orbit_net._transports.transactions.transaction_id import random_uuid
-from orbit_net.errors import OrbitError, TransactionRefused
+from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Mapping
 
-    from orbit_net._transports.common.idempotency import IdempotencyKey
+    from orbit_net._transports.transactions.attempt import Attempt
     from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
-    from orbit_net._transports.transactions.sending.outages import Obstacle
     from orbit_net._transports.transactions.transaction_id import TransactionId
     from orbit_net.model import AddressableReference
-
-OperationLike: TypeAlias = (
-    "tuple[AddressableReference, str, Any] | tuple[AddressableReference, str] | TransactionOperation"
-)
-
-_MIN_WAIT: Final = 1.0
-"""Seconds for which even the last attempt waits for a read or a Raft group: enough in a healthy cluster."""
-
-
-def operations_of(given: Iterable[OperationLike], limit: int) -> list[TransactionOperation]:
-    """Return the operations of ``transact()``, with copies of their data.
-
-    Raises :class:`ConfigurationError`, or :class:`TransactionRefused` as soon as there are more than ``limit``.
-    """
-    expected = "a list of tuples (actor, type, data), or an async function"
-    if not isinstance(given, Iterable):
-        raise invalid_argument("operations", given, expected, secret=True)
-    operations = []
-    for index, item in enumerate(given):
-        if index == limit:
-            raise TransactionRefused(f"the transaction has more than max_operations ({limit}) operations")
-        match item:
-            case (actor, operation_type, data):
-                operations.append(TransactionOperation(random_uuid(), actor, operation_type, data))
-            case (actor, operation_type):
-                operations.append(TransactionOperation(random_uuid(), actor, operation_type))
-            case TransactionOperation():
-                operations.append(item)
-            case _:
-                raise invalid_argument(f"operations[{index}]", item, "a tuple (actor, type, data)", secret=True)
-    return operations
-
-
-@dataclass(slots=True)
-class Attempt:
-    """What the retry loop and one of its transactions tell each other.
-
-    Args:
-        is_function: Whether a program's function adds the operations.
-        skippable_until: Until when an outage may abort it before any Prepare.
-        skipped_for: The outage that has done so.
-        failed_reads: The errors of its reads. No other error of a program's function is retried.
-        unadded: The calls of ``add_operation`` that have not run to their end.
-        is_committing: Whether an abort is the transaction's own, and not an exception of the program's function.
-        deadline: When the last attempt of the call may start.
-        is_for_group: Whether a Raft group decides it, or None if that depends on operations that are yet to come.
-        key: Its idempotency key, and ``result`` the JSON for that key's receipt.
-    """
-
-    is_function: bool = False
-    skippable_until: float | None = None
-    skipped_for: Obstacle | None = None
-    failed_reads: tuple[OrbitError, ...] = ()
-    unadded: int = 0
-    is_committing: bool = False
-    deadline: float = inf
-    is_for_group: bool | None = None
-    key: IdempotencyKey | None = None
-    result: str | None = None
-
-    @property
-    def may_be_empty(self) -> bool:
-        """Whether it ends without a commit if it has no operations. A key needs its receipt even then."""
-        return self.is_function and self.key is None
-
-    def wait_limit(self, timeout: float) -> float:
-        """Return the seconds for which it may wait for a read, or for a Raft group before it has sent anything."""
-        return min(timeout, max(_MIN_WAIT, self.deadline - anyio.current_time()))
 
 
 @set_module("orbit_net.transactions")

@@ -1,37 +1,19 @@
-"""The actors and the result of ``snapshot()``, which may be too many for one step of the event loop."""
+"""The actors of ``snapshot()``, which may be too many for one step of the event loop."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING
 
-from anyio.lowlevel import checkpoint
-
-from orbit_net._base.aio.backend import current_backend
+from orbit_net._base.aio.slices import for_each
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._transports.transactions.core.texts import check_actor
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
-T = TypeVar("T")
-
-_SLICE: Final = 0.005
-"""Seconds of work between two checkpoints."""
-
-
-async def for_each(items: Iterable[T], handle: Callable[[T], object]) -> None:
-    """Call ``handle`` with each item, and let other tasks run in between."""
-    now = current_backend().clock
-    end = now() + _SLICE
-    for item in items:
-        handle(item)
-        if now() >= end:
-            await checkpoint()
-            end = now() + _SLICE
+    from collections.abc import Collection
 
 
 async def distinct_actors(

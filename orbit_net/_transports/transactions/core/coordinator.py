@@ -19,7 +19,9 @@ from __future__ import annotations
 
 import heapq
 from collections import OrderedDict
+from dataclasses import replace
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit_net._transports.transactions.core.commits import RETAINED, first_number
@@ -39,7 +41,7 @@ from orbit_net._transports.transactions.transaction_id import as_text, is_decide
 from orbit_net.errors import TransactionInDoubt, TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from orbit_net._transports.common.feature_settings import TransactionConfig
     from orbit_net._transports.transactions.core.effects import News
@@ -120,9 +122,16 @@ class CoordinatorCore:
 
     Methods take ``now``, a monotonic time in seconds, and return :class:`Effects`: the log records that the caller must
     persist and the messages that it must send. ``transactions`` holds the unfinished transactions.
+
+    A transaction that a Raft group decides has no record here. From its last vote it is RECORDING, and passed to
+    ``record``. ``finished`` has the UUIDs of such commits that the group can delete.
     """
 
-    def __init__(self, node: NodeId, config: TransactionConfig) -> None:
+    def __init__(
+        self, node: NodeId, config: TransactionConfig, record: Callable[[Transaction], None] = lambda transaction: None
+    ) -> None:
+        self._record = record
+        self.finished: list[str] = []
         self.node = node
         self.config = config
         self.log_id = 0
@@ -202,9 +211,13 @@ class CoordinatorCore:
         Raises :class:`TransactionRefused` if there are no operations or the commit was already requested.
         """
         transaction = self._known(transaction_id)
-        if not transaction.operations:
+        proposal = transaction.proposal
+        if not (transaction.operations or (proposal is not None and (proposal.operations or proposal.key))):
             raise TransactionRefused(f"the transaction {transaction_id} has no operations")
         transaction.enter(Event.ASKED, now)
+        if not transaction.operations:
+            transaction.enter(Event.FIRST, now)
+            return self._decide(transaction, now)
         if self._queues.enter(transaction_id, transaction.participants):
             return Effects(now=(self._ask(transaction, now),))
         transaction.deadline = transaction.resend = now + self.config.lock_timeout
@@ -311,6 +324,9 @@ class CoordinatorCore:
             raise TransactionRefused(f"{transaction_id} is not among the refused commits of {self.node}")
         transaction.failure = ""
         self._remember(transaction)
+        if is_decided_by_group(transaction.id):
+            self.finished.append(transaction_id.id)
+            return Effects()
         return Effects(records=(Finished(transaction_id),))
 
     def undelivered(
@@ -451,10 +467,10 @@ class CoordinatorCore:
                 self._refused[transaction.id] = transaction
                 self._remember(transaction)
             else:
-                messages.append(self._resume(record, now))
+                messages.append(self.resume(record, now))
         return Effects(now=tuple(messages))
 
-    def _resume(self, record: Decided, now: float) -> Outgoing:
+    def resume(self, record: Decided, now: float) -> Outgoing:
         """Resend a stored commit. It needs no operations: only the decision remains to be delivered."""
         transaction = Transaction(record.transaction_id, timeout=0.0, deadline=now, now=now)
         transaction.phase = Phase.COMMITTING
@@ -465,6 +481,32 @@ class CoordinatorCore:
     # --- decisions -------------------------------------------------------------------------------
 
     def _decide(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Act on the last yes vote."""
+        if is_decided_by_group(transaction.id):
+            return self._start_recording(transaction, now)
+        return self._commit(transaction, now)
+
+    def _start_recording(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        transaction.enter(Event.PROPOSED, now)
+        transaction.resend = inf
+        self._record(transaction)
+        return Effects()
+
+    def commit_recorded(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Commit a RECORDING transaction whose commit is durable."""
+        effects = replace(self._commit(transaction, now), records=())
+        return effects if transaction.waiting else replace(effects, after=()).then(self._finish(transaction, now))
+
+    def abort_unrecorded(self, transaction: Transaction, reason: str, now: float) -> CoordinatorEffects:
+        """Abort a RECORDING transaction whose commit is not stored, and never will be."""
+        return self._abort(transaction, Event.VETOED, reason, now)
+
+    def drop_unknown(self, transaction: Transaction, now: float) -> CoordinatorEffects:
+        """Drop a RECORDING transaction whose outcome is unknown. Participants that are in doubt will query."""
+        del self.transactions[transaction.id]
+        return Effects(now=self._next(transaction, now))
+
+    def _commit(self, transaction: Transaction, now: float) -> CoordinatorEffects:
         """Decide to commit: persist the record, then send the decision."""
         transaction.enter(Event.AGREED, now)
         return Effects(
@@ -503,11 +545,16 @@ class CoordinatorCore:
             lazy = (Failed(transaction.id, transaction.failure),)
         elif commits:
             lazy = (Finished(transaction.id),)
+        if lazy and is_decided_by_group(transaction.id):
+            lazy = ()
+            if transaction.participants and not transaction.failure:
+                self.finished.append(transaction.id.id)
         return Effects(news=(transaction.news(final=True),), lazy=lazy)
 
     def _remember(self, transaction: Transaction) -> None:
         transaction.operations.clear()
         transaction.states = {}
+        transaction.proposal = None
         self.ended[transaction.id] = transaction
         if len(self.ended) > RETAINED:
             identity, evicted = self.ended.popitem(last=False)

@@ -185,16 +185,8 @@ class TransactionOperation:
         return operation
 
     def _check(self) -> None:
-        for name in ("operation_id", "operation_type"):
-            value = getattr(self, name)
-            if not isinstance(value, str) or not value:
-                raise ConfigurationError(f"TransactionOperation.{name} is {value!r}; it must be a non-empty string")
-            check_name(name, value)
-        if not isinstance(self.target_actor, AddressableReference):
-            raise ConfigurationError(
-                f"TransactionOperation.target_actor is {self.target_actor!r}; it must be an AddressableReference"
-            )
-        check_actor("target_actor", self.target_actor)
+        _check_text("operation_id", self.operation_id)
+        check_target(self.target_actor, self.operation_type)
 
     def _read(self, data: str, undo: str | None) -> None:
         """Store the JSON text and its parsed form, which is a private copy equal to what participants see."""
@@ -215,6 +207,20 @@ class TransactionOperation:
             raise ConfigurationError(text)
         data = {name: value for name, value in given.items() if name != "action"}
         return TransactionOperation(operation_id, self.target_actor, given["action"], data)
+
+
+def check_target(actor: Any, operation_type: Any) -> None:
+    """Raise :class:`ConfigurationError` unless an operation can have this actor and type."""
+    _check_text("operation_type", operation_type)
+    if not isinstance(actor, AddressableReference):
+        raise ConfigurationError(f"TransactionOperation.target_actor is {actor!r}; it must be an AddressableReference")
+    check_actor("target_actor", actor)
+
+
+def _check_text(name: str, value: Any) -> None:
+    if not isinstance(value, str) or not value:
+        raise ConfigurationError(f"TransactionOperation.{name} is {value!r}; it must be a non-empty string")
+    check_name(name, value)
 
 
 def json_of(field: str, value: Any, write: Callable[[Any], str] = write_json) -> str:

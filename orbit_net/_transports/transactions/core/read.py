@@ -62,16 +62,7 @@ def is_read(operation: TransactionOperation) -> bool:
 
 def asks_for_state(operations: Iterable[TransactionOperation]) -> bool:
     """Return whether the vote must include the actor's state."""
-    return any(map(_asks_for_state, operations))
-
-
-def is_snapshot(operations: Iterable[TransactionOperation]) -> bool:
-    """Return whether every operation only asks for its actor's state."""
-    return all(map(_asks_for_state, operations))
-
-
-def _asks_for_state(operation: TransactionOperation) -> bool:
-    return operation.operation_type == READ and operation.operation_data is None
+    return any(each.operation_type == READ and each.operation_data is None for each in operations)
 
 
 class StaleRead(TransactionRefused):

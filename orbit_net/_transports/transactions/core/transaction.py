@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -13,8 +14,9 @@ from orbit_net._transports.transactions.transaction_id import as_text
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
+    from orbit_net._transports.common.idempotency import IdempotencyKey
     from orbit_net._transports.transactions.core.messages import TransactionOperation
     from orbit_net._transports.transactions.core.read_set import ReadSet
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -83,6 +85,25 @@ _STATES: Mapping[Phase, StateKind] = {
 }
 
 
+@dataclass(slots=True)
+class Proposal:
+    """A transaction's request to the Raft group that decides it.
+
+    Args:
+        epoch: The coordinator's epoch before the first Prepare.
+        key: The idempotency key, and ``value`` the JSON of the function's result for its receipt.
+        operations: The operations on replicated actors, which are no longer among the transaction's.
+        error: What the caller gets in place of the abort.
+    """
+
+    epoch: str | None
+    key: IdempotencyKey | None
+    value: str | None
+    operations: list[TransactionOperation] = field(default_factory=list)
+    error: Exception | None = None
+    is_submitted: bool = False
+
+
 class Transaction:
     """One transaction at its coordinator. Actor keys are in text form.
 
@@ -105,6 +126,7 @@ class Transaction:
         "own_reason",
         "participants",
         "phase",
+        "proposal",
         "reads",
         "reason",
         "refusals",
@@ -129,6 +151,7 @@ class Transaction:
         self.changed = now
         self.operations: dict[str, TransactionOperation] = {}
         self.reads: ReadSet | None = None
+        self.proposal: Proposal | None = None
         self.participants: dict[AddressableReference, AddressableReference] = {}
         self.replicated: Mapping[AddressableReference, AddressableReference] = {}
         self.waiting: dict[AddressableReference, AddressableReference] = {}
@@ -155,6 +178,15 @@ class Transaction:
     def add(self, operation: TransactionOperation) -> None:
         """Add an operation. Raises :class:`TransactionRefused` for a duplicate ID or two keys with the same text."""
         _add(operation, self.operations, self.participants)
+
+    def set_aside(self, proposal: Proposal, replicated_types: Collection[str]) -> None:
+        """Move the operations on replicated actors into the proposal for their group."""
+        self.proposal = proposal
+        for operation in list(self.operations.values()):
+            if operation.target_actor.addressable_type in replicated_types:
+                proposal.operations.append(self.operations.pop(operation.operation_id))
+        names = [name for name in self.participants if name.addressable_type in replicated_types]
+        self.replicated = {name: self.participants.pop(name) for name in names}
 
     def changes(self, actor: AddressableReference) -> bool:
         """Return whether an operation other than a read is for an actor, in any form of its key."""

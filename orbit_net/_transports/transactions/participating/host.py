@@ -36,6 +36,7 @@ from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.core.read import InitialText, is_read
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.key_forms import KeyForms
+from orbit_net._transports.transactions.phase_stats import emit_phase, emit_response, with_event
 from orbit_net._transports.transactions.sending.grpc_transport import ask_for_outcome, messenger_of
 from orbit_net._transports.transactions.sending.manual import UNDECIDED
 from orbit_net._transports.transactions.storage.disk import DiskLog, DiskVoteLog
@@ -160,8 +161,6 @@ class Replies:
 def _emit_recovered(node: NodeId, votes: Iterable[Voted]) -> None:
     """Emit an event for each vote that is in doubt after a restart."""
     if observed.transactions is not None:
-        from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
-
         for vote in votes:
             emit_phase("participant", "recover", vote.transaction_id, node, (vote.actor,))
 
@@ -172,16 +171,12 @@ def observed_answer(
     """Wrap ``take`` so that it also emits an event for the response. Call this before executing ``order``."""
     if observed.transactions is None:
         return take
-    from orbit_net._transports.transactions.phase_stats import with_event  # noqa: PLC0415 - loaded only when observed
-
     return with_event(core, actor, order, take)
 
 
 def _emit_unrequested(core: ParticipantCore, message: TransactionMessage) -> None:
     """Emit the event for a delayed vote, or for a decision that came from a query or an operator."""
     if observed.transactions is not None:
-        from orbit_net._transports.transactions.phase_stats import emit_response  # noqa: PLC0415 - loaded only when observed
-
         emit_response(core, message)
 
 

@@ -13,6 +13,9 @@ from orbit_net._transports.common.wal.folders import transaction_folder
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net.errors import AddressableNotFound
 
 _UNUSED: Final = TcpAddress("localhost", 1)
@@ -22,28 +25,36 @@ _UNUSED: Final = TcpAddress("localhost", 1)
 class FixedResolver(StaticNodeResolver):
     """A list that is complete from the start and the same on all nodes, and that places every actor.
 
-    ``why_no_host`` returns why the node cannot use an actor type that has no host, if it knows a specific cause.
+    Args:
+        nodes: The nodes, with the types that they host.
+        why_no_host: Returns why the node cannot use an actor type that has no host, if it knows a specific cause.
+        voters: The members of the Raft group, in the order in which this node queries them.
+        replicated: The actors of that group, if this node is a member.
     """
 
-    def __init__(self, nodes: Iterable[NodeInfo], why_no_host: Callable[[str], str | None]) -> None:
+    def __init__(
+        self,
+        nodes: Iterable[NodeInfo],
+        why_no_host: Callable[[str], str | None] = lambda actor_type: None,
+        voters: Sequence[NodeId] = (),
+        replicated: ReplicatedActors | None = None,
+    ) -> None:
         super().__init__(nodes)
         self._why_no_host = why_no_host
+        self.voters = voters
+        self.replicated = replicated
 
     def _nowhere(self, reference: AddressableReference, reason: str) -> AddressableNotFound:
         return super()._nowhere(reference, self._why_no_host(reference.addressable_type) or reason)
 
 
-def resolver_of(
-    hosts: Mapping[str, Collection[NodeId]],
-    addresses: Mapping[NodeId, TcpAddress],
-    why_no_host: Callable[[str], str | None] = lambda actor_type: None,
-) -> StaticNodeResolver:
-    """Return a resolver that lists each node of ``addresses``, with the actor types that ``hosts`` gives it."""
+def hosting_nodes(hosts: Mapping[str, Collection[NodeId]], addresses: Mapping[NodeId, TcpAddress]) -> list[NodeInfo]:
+    """Return each node of ``addresses``, with the actor types that ``hosts`` gives it."""
     nodes = []
     for node, address in addresses.items():
         types = tuple(actor_type for actor_type, its_hosts in hosts.items() if node in its_hosts)
         nodes.append(NodeInfo(node, address.host, address.port, NodeCapabilities(types)))
-    return FixedResolver(nodes, why_no_host)
+    return nodes
 
 
 def arguments_for_hosts(
@@ -57,7 +68,7 @@ def arguments_for_hosts(
     # The types of nodes that take no part stay where they are, such as those in a database.
     moving = {actor_type: nodes for actor_type, nodes in placed.items() if not paths.keys().isdisjoint(nodes)}
     addresses = {node: _UNUSED for nodes in moving.values() for node in nodes}
-    return paths, resolver_of(moving, addresses), _nodes("new", new)
+    return paths, FixedResolver(hosting_nodes(moving, addresses)), _nodes("new", new)
 
 
 def _nodes(argument: str, names: Any) -> list[NodeId]:

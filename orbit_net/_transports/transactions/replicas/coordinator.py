@@ -27,7 +27,6 @@ from orbit_net._base.aio.tasks import start_shared
 from orbit_net._base.observe.coordinators import CoordinatorStatus, SlotFenced
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.common.unusable import Unusable
-from orbit_net._transports.transactions.coordinating.coordinator import TransactionCoordinator
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.core.coordinator import LOST, LogUnreachable
 from orbit_net._transports.transactions.core.messages import Prepare, StateKind
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.feature_settings import TransactionConfig
     from orbit_net._transports.transactions.core.effects import Outgoing
     from orbit_net._transports.transactions.core.messages import TransactionState
+    from orbit_net._transports.transactions.core.transaction import Transaction
     from orbit_net._transports.transactions.replicas.rounds import Result, SharedLog
     from orbit_net._transports.transactions.transport import BroadcastResult, TransactionMessageSender
     from orbit_net.model import NodeId
@@ -81,7 +81,9 @@ class CoordinatorReplica(CoordinatorEngine):
         *,
         config: TransactionConfig | None = None,
         random: Random | None = None,
+        may_open_in_outage: bool = False,
     ) -> None:
+        """With ``may_open_in_outage``, :meth:`open` succeeds while the log is unreachable, and transactions wait."""
         super().__init__(node_id, sender, log=MemoryLog(), config=config, random=random)  # the rounds store decisions
         self._shared_log = shared_log
         self._work = LoneSignal()
@@ -99,15 +101,12 @@ class CoordinatorReplica(CoordinatorEngine):
         """Since when no round has failed."""
         self._is_in_outage = False
         self._outage_ended_at = -inf
-        self._may_open_in_outage = False
+        self._may_open_in_outage = may_open_in_outage
+        if may_open_in_outage:
+            self.before_begin = self._require_first_slot
+            self.wait_for_log = self._wait_for_first_slot
 
     # --- lifecycle -------------------------------------------------------------------------------
-
-    def tolerate_outage_at_start(self) -> None:
-        """Have :meth:`open` succeed while the log is unreachable. No transaction begins before the first slot."""
-        self._may_open_in_outage = True
-        self.before_begin = self._require_first_slot
-        self.wait_for_log = self._wait_for_first_slot
 
     @property
     def _has_ever_claimed(self) -> bool:
@@ -228,6 +227,9 @@ class CoordinatorReplica(CoordinatorEngine):
         super()._on_delivered(outgoing, result)
 
     # --- rounds ----------------------------------------------------------------------------------
+
+    def _record(self, transaction: Transaction) -> None:
+        self._work.set()
 
     def _on_sweep_due(self) -> None:
         self._sweep_at = inf
@@ -370,10 +372,3 @@ class CoordinatorReplica(CoordinatorEngine):
         self._is_in_outage = True
         self._abort_unwritten(list(self._core.recording), f"the shared log of {self.node_id} is unreachable")
         self._fail_queries()
-
-
-class SharedLogCoordinator(TransactionCoordinator):
-    """The coordinator of a node with ``shared_log``, whose engine is a replica."""
-
-    def __init__(self, replica: CoordinatorReplica) -> None:
-        self._engine = replica

@@ -46,8 +46,8 @@ class ReplicaCore(DispatchedCore):
         on_work: Called when a round is needed.
     """
 
-    def __init__(self, node: NodeId, config: TransactionConfig) -> None:
-        super().__init__(node, config)
+    def __init__(self, node: NodeId, config: TransactionConfig, record: Callable[[Transaction], None]) -> None:
+        super().__init__(node, config, record)
         self.slot = Slot(0, 0)
         self.has_peers = False
         self.heard_at = inf
@@ -112,26 +112,22 @@ class ReplicaCore(DispatchedCore):
         if self._unasked.get(transaction.id):
             return Effects(now=(self._ask_next(transaction, now),))
         self._unasked.pop(transaction.id, None)
-        transaction.enter(Event.PROPOSED, now)
-        transaction.resend = inf
         self.recording[transaction.id] = transaction
-        self.on_work()
-        return Effects()
+        return self._start_recording(transaction, now)
 
     def recorded(self, identity: TransactionId, now: float) -> CoordinatorEffects:
         """Commit a transaction whose record is durable."""
-        return replace(super()._decide(self.recording.pop(identity), now), records=())
+        return self.commit_recorded(self.recording.pop(identity), now)
 
     def not_recorded(self, identity: TransactionId, reason: str, now: float) -> CoordinatorEffects:
         """Abort a transaction that has no record, and never will."""
         transaction = self.recording.pop(identity)
         transaction.retryable = True
-        return self._abort(transaction, Event.VETOED, reason, now)
+        return self.abort_unrecorded(transaction, reason, now)
 
     def drop(self, identity: TransactionId, now: float) -> CoordinatorEffects:
-        """Drop a transaction whose outcome the log no longer has. Participants that are in doubt will query."""
-        del self.transactions[identity]
-        return Effects(now=self._next(self.recording.pop(identity), now))
+        """Drop a transaction whose outcome the log no longer has."""
+        return self.drop_unknown(self.recording.pop(identity), now)
 
     def _finish(self, transaction: Transaction, now: float) -> CoordinatorEffects:
         effects = super()._finish(transaction, now)
@@ -164,7 +160,7 @@ class ReplicaCore(DispatchedCore):
             identity = record.transaction_id
             is_full = 2 * len(self.transactions) >= self.config.max_transactions
             if not is_full and self.get(identity) is None:
-                messages.append(self._resume(record, now))
+                messages.append(self.resume(record, now))
         return Effects(now=tuple(messages))
 
     def set_refused(self, stored: Sequence[Failed], newer: Collection[TransactionId], now: float) -> None:

@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._base.aio.slices import for_each
 from orbit_net._base.aio.tasks import Signal
-from orbit_net._transports.transactions.coordinating.snapshots import for_each
 from orbit_net._transports.transactions.core.read import InitialText, check_unchanged, reading
+from orbit_net._transports.transactions.replicated.requests import unavailable
 from orbit_net._transports.transactions.replicated.rows import state_row
 from orbit_net._transports.transactions.transaction_id import as_text, name_of
-from orbit_net.errors import NotLeader, OrbitError, OutcomeUnknown, ProposalDropped, TransactionAborted
+from orbit_net.errors import OrbitError, TransactionAborted, TransactionRefused
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -19,16 +20,11 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.replication import Group
     from orbit_net._transports.transactions.core.behaviours import Behaviours
     from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net._transports.transactions.core.read_set import ReadSet
     from orbit_net.model import AddressableReference
 
 _MIN_READ: Final = 0.5
 """Seconds for a read index, however long the wait for a leader has taken."""
-
-
-def unavailable(error: OrbitError) -> TransactionAborted:
-    """Return the abort for an error of the group that has left nothing in doubt."""
-    is_passing = isinstance(error, (NotLeader, OutcomeUnknown, ProposalDropped))
-    return TransactionAborted(f"the Raft group is unavailable: {error}", retryable=is_passing)
 
 
 class ReplicatedActors:
@@ -36,12 +32,14 @@ class ReplicatedActors:
 
     Attributes:
         closed: For each type whose states the group may lack, the reason.
+        moving: The types whose states this node is to move into the group.
     """
 
     def __init__(self, group: Group, behaviours: Behaviours) -> None:
         self.group = group
         self.types: Collection[str] = behaviours.by_type.keys()
         self.closed = dict.fromkeys(self.types, "the node has not caught up with its Raft group")
+        self.moving: set[str] = set()
         self._behaviours = behaviours
         self._opened = Signal()
 
@@ -97,6 +95,15 @@ class ReplicatedActors:
 
         await for_each(found, add)
         return texts
+
+    async def read(self, actor: AddressableReference, reads: ReadSet, timeout: float) -> str:
+        """Return an actor's current state for a transaction with ``reads``. Raises :class:`TransactionRefused`."""
+        try:
+            await self.catch_up([actor], timeout)
+        except TransactionAborted as error:  # the transaction is still open
+            raise TransactionRefused(f"cannot read {actor}: {error}", retryable=error.retryable) from error
+        reads.note_row(row_of(actor), self.group.table)
+        return self.text(actor)
 
     def text(self, actor: AddressableReference) -> str:
         """Return an actor's state in this member's replica. Raises :class:`TransactionRefused` if ``initial`` fails."""

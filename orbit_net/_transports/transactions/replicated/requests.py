@@ -7,14 +7,22 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import REUSED
 from orbit_net._transports.common.replication import Verdict
-from orbit_net._transports.transactions.transaction_id import name_of
-from orbit_net.errors import OrbitError, TransactionAborted, TransactionRefused
+from orbit_net._transports.transactions.transaction_id import name_of, reference_of
+from orbit_net.errors import (
+    NotLeader,
+    OrbitError,
+    OutcomeUnknown,
+    ProposalDropped,
+    TransactionAborted,
+    TransactionInDoubt,
+    TransactionRefused,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net._transports.common.replication import Outcome
-    from orbit_net._transports.transactions.core.messages import TransactionOperation
+    from orbit_net._transports.transactions.core.drafts import Draft
     from orbit_net.model import AddressableReference
 
 LOOK_UP: Final = ("look up",)
@@ -50,17 +58,15 @@ class Repeated(Exception):
 
 
 def commit_request(
-    operations: Iterable[TransactionOperation],
+    drafts: Iterable[Draft],
     decision: Decision | None = None,
     value: str | None = None,
-    states: Mapping[AddressableReference, str] = {},
+    states: Mapping[AddressableReference, str] | None = None,
 ) -> tuple[Any, ...]:
     """Return the request to apply operations. Its result gets the JSON ``value``, and hosted actors' ``states``."""
-    fields = [
-        (*name_of(each.target_actor), each.operation_id, each.operation_type, each.data_text, each.compensation_text)
-        for each in operations
-    ]
-    return "commit", fields, decision, value, [(*name_of(actor), text) for actor, text in states.items()]
+    fields = [(*name_of(actor), identity, kind, data, undo) for actor, kind, identity, data, undo in drafts]
+    hosted = [(*name_of(actor), text) for actor, text in states.items()] if states else ()
+    return "commit", fields, decision, value, hosted
 
 
 def function_value(result: str, request: str) -> str:
@@ -80,11 +86,11 @@ def repeated_value(result: Any, request: str) -> Any:
     return read_own_json(text)
 
 
-def states_in(result: Any, actors: Iterable[AddressableReference]) -> dict[AddressableReference, str]:
-    """Return the texts in a commit's result, by those of ``actors`` that have one."""
+def states_in(result: Any, drafts: Iterable[Draft]) -> dict[AddressableReference, str]:
+    """Return the texts in a commit's result, by the actors of ``drafts`` that have one."""
     if result is None:
         return {}
-    by_name = {name_of(actor): actor for actor in actors}
+    by_name = {name_of(draft[0]): draft[0] for draft in drafts}
     return {by_name[actor_type, key]: text for actor_type, key, text in result[1]}
 
 
@@ -111,3 +117,35 @@ def error_of(outcome: Outcome) -> OrbitError | Repeated | None:
             )
         case _:
             return TransactionRefused(outcome.result, retryable=outcome.verdict is Verdict.KEYS_FULL)
+
+
+def raise_unless_committed(outcome: Outcome) -> None:
+    """Raise the result of :func:`error_of`, if any."""
+    if (error := error_of(outcome)) is not None:
+        raise error
+
+
+def refusing_actor(outcome: Outcome) -> AddressableReference | None:
+    """Return the actor whose no vote has caused an outcome."""
+    name = Failure(*outcome.result).actor if outcome.verdict is Verdict.FAILED else None
+    return None if name is None else reference_of(*name)
+
+
+def unavailable(error: OrbitError) -> TransactionAborted:
+    """Return the abort for an error of the group that has left nothing in doubt."""
+    is_passing = isinstance(error, (NotLeader, OutcomeUnknown, ProposalDropped))
+    return TransactionAborted(f"the Raft group is unavailable: {error}", retryable=is_passing)
+
+
+def in_doubt(error: OrbitError) -> TransactionInDoubt:
+    """Return the error for a commit that the group may yet apply."""
+    doubt = TransactionInDoubt(f"the Raft group has not reported the outcome: {error}")
+    doubt.__cause__ = error
+    return doubt
+
+
+def failure_of(error: OrbitError) -> OrbitError:
+    """Return what a caller gets for the error of a commit's request."""
+    if isinstance(error, TransactionAborted):
+        return error
+    return in_doubt(error) if isinstance(error, OutcomeUnknown) else unavailable(error)

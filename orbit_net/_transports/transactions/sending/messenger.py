@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
     from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._transports.common.directory.resolver import NodeResolver
-    from orbit_net._transports.transactions.core.messages import Read, TransactionMessage, TransactionState
+    from orbit_net._transports.transactions.core.messages import Read, TransactionMessage
     from orbit_net._transports.transactions.sending.batch_client import Exchange, NodeMessage, PostedBroadcast
     from orbit_net._transports.transactions.sending.lookups import Owners
     from orbit_net._transports.transactions.transaction_id import TransactionId
@@ -133,8 +133,6 @@ class Messenger(Openable):
         self._own_service: OwnService | None = None
         self.voters: Sequence[NodeId] = ()
         """The nodes that know the outcomes of the transactions that a Raft group decides."""
-        self.state_in_group: Callable[[TransactionId], Awaitable[TransactionState | None]] | None = None
-        """Set on a member of that group: returns such an outcome, or None if the node's coordinator has it."""
 
     async def open(self) -> Self:
         """Start the tasks, and open the pool if it is the messenger's own."""

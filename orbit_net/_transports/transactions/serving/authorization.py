@@ -17,6 +17,7 @@ from orbit_net._base.lru import BoundedDict
 from orbit_net._transports.common.auth.member_gate import RECHECK_AFTER, check_authorized, not_a_member
 from orbit_net._transports.common.model.convert import required
 from orbit_net._transports.transactions.convert import TransactionMessageConverter, node_of
+from orbit_net._transports.transactions.coordinating.coordinator import CoordinatorView, engine_of
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN, PRESUMED_ABORTED, LogUnreachable
 from orbit_net._transports.transactions.core.messages import (
     Abort,
@@ -91,8 +92,8 @@ async def state_for_participant(
     messenger = messenger_of(sender)
     if messenger is not None and identity in messenger.by_hand:
         return TransactionState(StateKind.PREPARING)
-    in_group = None if messenger is None or not is_decided_by_group(identity) else messenger.state_in_group
-    if in_group is not None and (decided := await in_group(identity)) is not None:
+    group = engine_of(coordinator).group if isinstance(coordinator, CoordinatorView) else None
+    if group is not None and is_decided_by_group(identity) and (decided := await group.state_for_participant(identity)):
         return decided
     try:
         state = await coordinator.get_transaction_state(identity)

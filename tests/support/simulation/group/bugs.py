@@ -15,10 +15,9 @@ from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.core import behaviours, read
-from orbit_net._transports.transactions.replicated import attempts, execution
+from orbit_net._transports.transactions.replicated import execution, keys
 from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
-from orbit_net._transports.transactions.replicated.attempts import GroupAttempts
-from orbit_net._transports.transactions.replicated.engine import GroupEngine
+from orbit_net._transports.transactions.replicated.decisions import GroupDecisions
 from orbit_net._transports.transactions.replicated.execution import Executor
 from support.mutation import Bug
 
@@ -50,9 +49,9 @@ BUGS = {
     ),
     "a command in flight is applied again": Bug(SystemState, "_admit", "if may_be_used and", "if False and", seed=4),
     "a refusal is reported although the key has committed meanwhile": Bug(
-        GroupAttempts, "_look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=10
+        keys, "look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=10
     ),
-    "a function's key answers any request": Bug(attempts, "_digest_of", "SORTED_JSON.encode(request)", "''", seed=3),
+    "a function's key answers any request": Bug(keys, "digest_of", "SORTED_JSON.encode(request)", "''", seed=3),
     "a function proposes without a key": Bug(FunctionRun, "__enter__", "self.is_over = False", "self.is_over = True"),
     # --- the time of keys
     "a key holds for ten minutes": Bug(evaluator, "_stamp", "now + key.ttl", "now + min(key.ttl, 600_000)"),
@@ -74,8 +73,8 @@ BUGS = {
         execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=5
     ),
     "only the coordinator reports an outcome": Bug(
-        GroupEngine,
-        "state_in_group",
+        GroupDecisions,
+        "state_for_participant",
         "if known is not None and",
         "if identity.coordinator != self.node_id or known is not None and",
         seed=20,
@@ -85,7 +84,7 @@ BUGS = {
         ReplicatedActors, "catch_up", "await self.group.read_index(timeout)", "pass", seed=2
     ),
     "the reads of a function that raises are not validated": Bug(
-        CoordinatorEngine, "_check_reads_of_failed", "if reads.is_one_instant:", "if True:"
+        CoordinatorEngine, "_check_reads_of_failed", "if reads.is_one_instant or", "if True or"
     ),
     "an unwritten actor is validated by the leader's initial state": Bug(
         read, "_is_of_unwritten", "return ", "return False and ", seed=3

@@ -8,7 +8,8 @@ from random import Random
 
 import anyio
 
-from orbit_net._transports.transactions.replicas.coordinator import CoordinatorReplica, SharedLogCoordinator
+from orbit_net._transports.transactions.coordinating.coordinator import CoordinatorView
+from orbit_net._transports.transactions.replicas.coordinator import CoordinatorReplica
 from orbit_net._transports.transactions.serving.authorization import TransactionGate
 from orbit_net._transports.transactions.transport import coordinator_of
 from orbit_net.directory import StaticNodeResolver
@@ -104,7 +105,7 @@ class _Cluster:
         while host.up:  # a supervisor starts it again after a stop
             log = Connection(self.database, host)
             replica = CoordinatorReplica(SHOP, sender, log, config=self.variant.transactions, random=random)
-            coordinator = SharedLogCoordinator(replica)
+            coordinator = CoordinatorView(replica)
             try:
                 async with coordinator:
                     self._serve(host, SHOP, calls, sender, coordinator=coordinator)

@@ -90,8 +90,7 @@ class GroupPlacement:
         self._record = record
         self._host = host
         self._unlisted = UnlistedTypes(actors.group, [*actors.types, *retired])
-        self.moving: set[str] = set()
-        """The types whose states this node is to move into the group."""
+        self.moving = actors.moving
         self._round = anyio.Lock()
         self._round_ended = Signal()
         self._absent: dict[str, str] = {}
@@ -109,7 +108,7 @@ class GroupPlacement:
         """Raise :class:`ConfigurationError` if the open vote log has had a replicated type, and may not move it."""
         if not self._actors.types:
             return
-        self.moving = set(await run_to_completion(read_mark, self._mark, list) or ())
+        self.moving.update(await run_to_completion(read_mark, self._mark, list) or ())
         judge, core = await self._record.read(), self._host.core
         stored = {actor.addressable_type for actor in chain(core.states, self._host.voting_actors())}
         for actor_type in sorted(set(self._actors.types) - self.moving):

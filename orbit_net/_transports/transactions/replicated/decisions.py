@@ -1,36 +1,38 @@
-"""Drives a coordinator that is a member of a Raft group: submits its decisions, and reports them to participants."""
+"""The Raft group as the log of a coordinator's two-phase commits: submits their decisions, and reports them."""
 
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
-from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.core.coordinator import FORGOTTEN
+from orbit_net._transports.transactions.core.drafts import draft_of
+from orbit_net._transports.transactions.core.effects import Effects, News
 from orbit_net._transports.transactions.core.messages import StateKind, TransactionState
 from orbit_net._transports.transactions.core.read import is_read
 from orbit_net._transports.transactions.core.records import Decided
-from orbit_net._transports.transactions.core.transaction import Phase
-from orbit_net._transports.transactions.replicated.actors import row_of, unavailable
-from orbit_net._transports.transactions.replicated.core import GroupCore, Proposal
+from orbit_net._transports.transactions.core.transaction import Phase, Proposal
+from orbit_net._transports.transactions.phase_stats import emit_commits, emit_phase
 from orbit_net._transports.transactions.replicated.requests import (
     Decision,
-    Failure,
     commit_request,
     error_of,
+    in_doubt,
     read_commit_row,
+    refusing_actor,
     states_in,
+    unavailable,
 )
 from orbit_net._transports.transactions.replicated.rows import COMMIT, epoch_row
 from orbit_net._transports.transactions.storage.encoding import decode_record, encode_record
-from orbit_net._transports.transactions.transaction_id import is_decided_by_group, is_of_other_group, reference_of
+from orbit_net._transports.transactions.transaction_id import is_of_other_group
 from orbit_net.errors import (
     OrbitError,
     OutcomeUnknown,
@@ -40,14 +42,13 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from orbit_net._transports.transactions.coordinating.open_transaction import Attempt
-    from orbit_net._transports.transactions.coordinating.waiter import OutcomeWaiter
-    from orbit_net._transports.transactions.core.effects import News
-    from orbit_net._transports.transactions.core.read_set import ReadSet
+    from orbit_net._transports.transactions.attempt import Attempt
+    from orbit_net._transports.transactions.core.coordinator import CoordinatorCore
+    from orbit_net._transports.transactions.core.records import DecisionRecord
     from orbit_net._transports.transactions.core.transaction import Transaction
+    from orbit_net._transports.transactions.core_driver import CoreDriver
     from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net._transports.transactions.transaction_id import TransactionId
-    from orbit_net.model import AddressableReference
 
 _QUERY_TIMEOUT: Final = 4.0
 """Seconds for the group's response to a query: more than an election, and less than a participant waits."""
@@ -63,78 +64,41 @@ _ABORTED: Final = TransactionState(StateKind.ABORTED, "the Raft group has aborte
 _LOST: Final = TransactionState(StateKind.UNKNOWN, "the Raft group has been replaced, and may have lost the outcome")
 
 
-class GroupEngine(CoordinatorEngine):
-    """A coordinator whose transactions may have replicated actors or a key. The others run as without a group."""
+class GroupDecisions:
+    """Decides the transactions of ``core`` that may have replicated ``actors`` or a key. ``driver`` runs that core."""
 
-    _core: GroupCore
-    _core_class = GroupCore
-
-    def join(self, actors: ReplicatedActors) -> None:
-        """Use a group. Call this before the start."""
+    def __init__(self, actors: ReplicatedActors, core: CoordinatorCore, driver: CoreDriver[DecisionRecord]) -> None:
         self.actors = actors
+        self.node_id = core.node
         self._group = actors.group
-        self.replicated_types = actors.types
-        self._core.replicated_types = actors.types
-        self._core.submit = self._start_recording
+        self._core = core
+        self._driver = driver
         self._has_finished = LoneSignal()
 
-    # --- application interface -------------------------------------------------------------------
+    def decides(self, attempt: Attempt) -> bool:
+        """Return whether the group is to decide a transaction. Its ID shows that, before its operations are known."""
+        return bool(self.actors.types) if attempt.is_for_group is None else attempt.is_for_group
 
-    async def _deciding_group(self, attempt: Attempt) -> int | None:
-        # The ID has to show it, and so a transaction whose operations are not known yet must assume it.
-        if not (self.actors.types if attempt.is_for_group is None else attempt.is_for_group):
-            return None
+    async def cluster_id(self, attempt: Attempt) -> int | None:
+        """Return the group's ID, for that of a transaction."""
         if self._group.cluster_id is None:
-            self.check_serving()
             try:
-                await self.actors.wait_usable((), attempt.wait_limit(self.config.timeout))
+                await self.actors.wait_usable((), attempt.wait_limit(self._core.config.timeout))
             except TransactionAborted:
                 attempt.is_committing = True
                 raise
         return self._group.cluster_id
 
-    def _hosted_actors(self, transaction: Transaction) -> list[AddressableReference]:
-        return [actor for actor in transaction.participants.values() if actor.addressable_type not in self.actors.types]
-
-    async def _read_text(
-        self, transaction_id: TransactionId, actor: AddressableReference, reads: ReadSet, timeout: float
-    ) -> str:
-        if actor.addressable_type not in self.actors.types:
-            return await super()._read_text(transaction_id, actor, reads, timeout)
-        try:
-            await self.actors.catch_up([actor], timeout)
-        except TransactionAborted as error:  # the transaction is still open
-            raise TransactionRefused(f"cannot read {actor}: {error}", retryable=error.retryable) from error
-        reads.note_row(row_of(actor), self._group.table)
-        return self.actors.text(actor)
-
-    async def _commit(self, transaction_id: TransactionId, attempt: Attempt) -> OutcomeWaiter:
-        self.check_serving()
-        transaction = self._core.transactions.get(transaction_id)
-        if transaction is None or transaction.phase is not Phase.ACTIVE or not is_decided_by_group(transaction.id):
-            return await super()._commit(transaction_id, attempt)
+    async def propose(self, transaction: Transaction, attempt: Attempt) -> Proposal:
+        """Give a transaction its proposal. Wait for the group first, so that no actor is locked during its outage."""
         if not self.actors.is_usable:
-            await self._wait_for_group(transaction, attempt)
+            await self.actors.wait_usable(transaction.participants, attempt.wait_limit(transaction.timeout))
         proposal = Proposal(self._group.table.get(epoch_row(str(self.node_id))), attempt.key, attempt.result)
         if transaction.phase is Phase.ACTIVE:
-            self._core.proposals[transaction_id] = proposal
-        waiter = await super()._commit(transaction_id, attempt)
-        if proposal.error is not None:
-            raise proposal.error
-        if not (proposal.is_submitted or waiter.retryable or waiter.error):
-            await self._check_reads(proposal, attempt.wait_limit(transaction.timeout))
-        return waiter
+            transaction.set_aside(proposal, self.actors.types)
+        return proposal
 
-    async def _wait_for_group(self, transaction: Transaction, attempt: Attempt) -> None:
-        """Wait before any Prepare, so that no actor is locked during an outage of the group."""
-        try:
-            await self.actors.wait_usable(transaction.participants, attempt.wait_limit(transaction.timeout))
-        except BaseException as error:
-            reason = str(error) if isinstance(error, TransactionAborted) else "the caller was cancelled"
-            self._abort_if_undecided(transaction.id, reason)
-            raise
-
-    async def _check_reads(self, proposal: Proposal, timeout: float) -> None:
+    async def check_reads(self, proposal: Proposal, timeout: float) -> None:
         """Raise a retryable abort if a hosted actor may have refused operations that rest on a stale read."""
         if reads := [each for each in proposal.operations if is_read(each) and each.operation_data is not None]:
             await self.actors.catch_up((), timeout)
@@ -145,20 +109,23 @@ class GroupEngine(CoordinatorEngine):
 
     # --- recording -------------------------------------------------------------------------------
 
-    def _start_recording(self, transaction: Transaction, proposal: Proposal) -> None:
+    def record(self, transaction: Transaction) -> None:
+        """Submit the proposal of a RECORDING transaction, and pass the outcome to the core."""
+        proposal = transaction.proposal
+        assert proposal is not None
         proposal.is_submitted = True
-        record = partial(self._record, transaction, proposal)
-        conclude = partial(self._conclude, transaction, proposal)
-        self._context_of(transaction.id).copy().run(self.driver.ask, (), record, conclude)
+        self._driver.ask(
+            (), partial(self._submit, transaction, proposal), partial(self._conclude, transaction, proposal)
+        )
 
-    async def _record(self, transaction: Transaction, proposal: Proposal) -> Outcome | OrbitError:
+    async def _submit(self, transaction: Transaction, proposal: Proposal) -> Outcome | OrbitError:
         """Return the group's outcome, or why there is none."""
         identity, decision = transaction.id, None
         if transaction.participants:
             record = encode_record(Decided(identity, tuple(transaction.participants.values()))).decode()
             decision = Decision(identity.id, str(self.node_id), proposal.epoch, record)
         states = {} if proposal.key is None else transaction.states
-        request = commit_request(proposal.operations, decision, proposal.value, states)
+        request = commit_request(map(draft_of, proposal.operations), decision, proposal.value, states)
         try:
             return await self._group.submit(request, proposal.key, transaction.timeout)
         except OutcomeUnknown as error:
@@ -175,39 +142,21 @@ class GroupEngine(CoordinatorEngine):
             await anyio.sleep(_PAUSE)
 
     def _conclude(self, transaction: Transaction, proposal: Proposal, outcome: Outcome | OrbitError) -> None:
-        now = current_backend().clock()
-        if isinstance(outcome, TransactionInDoubt):
+        core, identity, now = self._core, transaction.id, current_backend().clock()
+        proposal.error = error_of(outcome) if isinstance(outcome, Outcome) else outcome
+        if isinstance(outcome, TransactionInDoubt):  # it has no hosted actors
+            news = News(identity, TransactionState(StateKind.UNKNOWN), final=True)
+            self._driver.do(core.drop_unknown(transaction, now).then(Effects(news=(news,))))
+        elif isinstance(outcome, Outcome) and proposal.error is None:
             if observed.transactions is not None:
-                self._emit("end", transaction.id, "unknown")
-            self._core.drop(transaction)
-            if (waiter := self._waiters.get(transaction.id)) is not None:
-                waiter.fail(outcome)
-            return
-        if isinstance(outcome, Outcome):
-            error = error_of(outcome)
-            if observed.transactions is not None:
-                self._emit_votes(transaction, outcome)
-            if error is None:
-                actors = (*transaction.participants.values(), *transaction.replicated.values())
-                transaction.states.update(states_in(outcome.result, actors))
-                self.driver.do(self._core.recorded(transaction, now))
-                return
+                emit_commits(identity, self.node_id, transaction.replicated)
+            operations = (*transaction.operations.values(), *proposal.operations)
+            transaction.states.update(states_in(outcome.result, map(draft_of, operations)))
+            self._driver.do(core.commit_recorded(transaction, now))
         else:
-            error = outcome
-        proposal.error = error
-        self.driver.do(self._core.not_recorded(transaction, str(error), now))
-
-    def _emit_votes(self, transaction: Transaction, outcome: Outcome) -> None:
-        """Emit the phases of the replicated actors, which all have the same entry."""
-        from orbit_net._transports.transactions.phase_stats import emit_phase  # noqa: PLC0415 - loaded only when observed
-
-        emit = partial(emit_phase, "participant", identity=transaction.id, node=self.node_id)
-        if outcome.verdict is Verdict.SUCCEEDED:
-            for actor in transaction.replicated:
-                emit("vote", participants=[actor], outcome="yes")
-                emit("commit", participants=[actor], outcome="done")
-        elif outcome.verdict is Verdict.FAILED and (name := Failure(*outcome.result).actor) is not None:
-            emit("vote", participants=[reference_of(*name)], outcome="no")
+            if isinstance(outcome, Outcome) and (actor := refusing_actor(outcome)) is not None:
+                emit_phase("participant", "vote", identity, self.node_id, [actor], "no")
+            self._driver.do(core.abort_unrecorded(transaction, str(proposal.error), now))
 
     # --- queries ---------------------------------------------------------------------------------
 
@@ -219,7 +168,7 @@ class GroupEngine(CoordinatorEngine):
         request = "resolve", identity.id, str(identity.coordinator)
         return bool((await self._group.submit(request, None, _QUERY_TIMEOUT)).result)
 
-    async def state_in_group(self, identity: TransactionId) -> TransactionState | None:
+    async def state_for_participant(self, identity: TransactionId) -> TransactionState | None:
         """Return the group's response to a participant of any coordinator, or None if this coordinator has one."""
         known = self._core.get(identity)
         if known is not None and known.phase is not Phase.RECORDING:
@@ -245,12 +194,8 @@ class GroupEngine(CoordinatorEngine):
         is_sole_voter = self._group.voters == {str(self.node_id)}
         return is_sole_voter and identity.coordinator == self.node_id and self._core.lacks_run(identity)
 
-    @checkpoint_failures
-    async def get_transaction_state(self, transaction_id: TransactionId) -> TransactionState:
-        """Return the durable state of a transaction."""
-        state = await super().get_transaction_state(transaction_id)
-        if not is_decided_by_group(transaction_id) or self._core.get(transaction_id) is not None:
-            return state
+    async def state_for_program(self, transaction_id: TransactionId) -> TransactionState:
+        """Return the state of a transaction that the core does not have. Raises :class:`TransactionInDoubt`."""
         try:
             await self.actors.catch_up((), _QUERY_TIMEOUT)
         except TransactionAborted as error:
@@ -259,15 +204,13 @@ class GroupEngine(CoordinatorEngine):
 
     # --- the rows of commits ---------------------------------------------------------------------
 
-    def _publish(self, news: News) -> None:
-        super()._publish(news)
+    def notice_finished(self) -> None:
+        """Wake :meth:`run` if the core has finished commits."""
         if self._core.finished:
             self._has_finished.set()
 
-    @checkpoint_failures
-    async def forget(self, transaction_id: TransactionId | str) -> None:
-        """Durably turn a refused commit into a finished one."""
-        await super().forget(transaction_id)
+    async def delete_forgotten(self) -> None:
+        """Delete the row of a refused commit that the core has forgotten. Raises :class:`TransactionInDoubt`."""
         try:
             await self._delete_finished()
         except OrbitError as error:
@@ -295,10 +238,16 @@ class GroupEngine(CoordinatorEngine):
             record = decode_record(encoded)
             assert isinstance(record, Decided)
             identity = record.transaction_id
-            if identity.coordinator == self.node_id and self._core.get(identity) is None:
-                self.driver.do(self._core.adopt(record, anyio.current_time()))
-                if observed.transactions is not None and identity in self._core.transactions:
-                    self._emit("recover", identity)
+            if identity.coordinator != self.node_id or self._core.get(identity) is not None:
+                continue
+            # Its actors may have moved into the group since.
+            hosted = tuple(actor for actor in record.participants if actor.addressable_type not in self.actors.types)
+            if hosted:
+                message = self._core.resume(replace(record, participants=hosted), anyio.current_time())
+                self._driver.do(Effects(now=(message,)))
+                emit_phase("coordinator", "recover", identity, self.node_id, hosted)
+            else:
+                self._core.finished.append(identity.id)
 
     async def _delete_finished(self) -> None:
         core = self._core
@@ -309,10 +258,3 @@ class GroupEngine(CoordinatorEngine):
             except BaseException:
                 core.finished += uuids
                 raise
-
-
-def in_doubt(error: OrbitError) -> TransactionInDoubt:
-    """Return the error for a commit that the group may yet apply."""
-    doubt = TransactionInDoubt(f"the Raft group has not reported the outcome: {error}")
-    doubt.__cause__ = error
-    return doubt
