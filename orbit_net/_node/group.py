@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import cached_property
 from math import inf
+from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
 from orbit_net._base.log.escape import printable
-from orbit_net._transports.raft.consensus import node_of
+from orbit_net._transports.raft.consensus import ConsensusView
 from orbit_net._transports.raft.member.duties import MemberDuties
+from orbit_net._transports.raft.node import RaftNode
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
@@ -26,7 +29,7 @@ if TYPE_CHECKING:
 
     from orbit_net._node.settings import PartSettings
     from orbit_net._node.topology import Topology
-    from orbit_net._transports.common.replication import Evaluation, Read
+    from orbit_net._transports.common.replication import Execute
     from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net.raft import IncrementalStateMachine, StateMachine
     from orbit_net.security import ClusterSecurity
@@ -57,29 +60,31 @@ class GroupMember(MemberDuties):
         self._topology, self._client, self._participants = topology, client, participants
         self._voters = frozenset(map(str, topology.voters))
         self._is_lone = len(self._voters) == 1
-        self.raft = RaftConsensus(
+        self.node = RaftNode(
             topology.own,
             topology.voters,
             settings.raft,
             state_machine=state_machine,
             storage=DurableStorage(folder),
+            handlers=(),
+            random=Random(),
             security=security,
+            execute=lambda request, read: self._executor(request, read),
         )
+        self.raft: RaftConsensus = ConsensusView(self.node)
         super().__init__(self.raft)
         self.service = RaftService(self.raft)
-        self.node = node_of(self.raft)
-        self.node.evaluator.execute = self._execute_first
         self.system = SystemClient(self.node)
         self.node.checks_members = False  # _watch reports each difference, by the name of the node's argument
         if self._is_lone:
             self.node.witnesses = topology.addresses
 
-    def _execute_first(self, request: Any, read: Read) -> Evaluation:
-        """Load the rules of transactions. A leader that runs none still gets the requests of its peers."""
+    @cached_property
+    def _executor(self) -> Execute:
+        """The rules of transactions. A leader that runs none still gets the requests of its peers."""
         from orbit_net._node.replication import executor_of  # noqa: PLC0415 - only if used
 
-        execute = self.node.evaluator.execute = executor_of(self._topology, self._participants)
-        return execute(request, read)
+        return executor_of(self._topology, self._participants)
 
     @property
     def _has_log(self) -> bool:

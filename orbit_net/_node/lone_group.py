@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -79,9 +80,9 @@ class LoneGroup:
             raise ProposalDropped("the node has not recovered its Raft log yet")
         await self._group.wait_usable(timeout)
 
-    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
+    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float, send_by: float = inf) -> Outcome:
         """Evaluate a request."""
-        return await self._group.submit(request, key, timeout)
+        return await self._group.submit(request, key, timeout, send_by)
 
     async def read_index(self, timeout: float) -> None:
         """Wait until the member has applied its log."""

@@ -25,6 +25,12 @@ from orbit_net.model import NodeId
 
 MAX_RAFT_MEMBERS: Final = 1_000
 """The leader replicates to each member, so larger clusters are impractical."""
+_IDLE_HEARTBEATS: Final = 4
+"""Heartbeats of an idle group in its shortest election timeout. Two may be lost."""
+
+
+class _OwnInterval(float):
+    """A node's default heartbeat interval, which grows while the group is idle. One that a program sets is exact."""
 
 
 @set_module("orbit_net.raft")
@@ -47,6 +53,7 @@ class CoreConfig:
         lease_reads: Serve reads from the leader lease, without a heartbeat round (thesis §6.4.1). Requires
             ``check_quorum`` and clocks that run at nearly the same rate.
         trusted: Names of Orbit-RS members that persist their log and votes, and so count towards a quorum.
+        idle_heartbeat_ticks: A longer time between heartbeats while all members have everything and respond, or 0.
     """
 
     election_ticks: int = 15
@@ -60,6 +67,7 @@ class CoreConfig:
     check_quorum: bool = True
     lease_reads: bool = False
     trusted: frozenset[str] = frozenset()
+    idle_heartbeat_ticks: int = 0
 
     def __post_init__(self) -> None:
         wholes(self, "election_ticks", "election_spread", "heartbeat_ticks")
@@ -67,6 +75,11 @@ class CoreConfig:
         if self.election_ticks <= self.heartbeat_ticks:
             raise ConfigurationError(
                 f"election_ticks is {self.election_ticks!r}; it must be above heartbeat_ticks, {self.heartbeat_ticks!r}"
+            )
+        idle = self.idle_heartbeat_ticks
+        if idle != 0 and not (type(idle) is int and self.heartbeat_ticks <= idle < self.election_ticks):
+            raise invalid_argument(
+                "CoreConfig.idle_heartbeat_ticks", idle, "0, or from heartbeat_ticks to election_ticks"
             )
         if self.lease_reads and not self.check_quorum:
             raise ConfigurationError("lease_reads requires check_quorum, which makes followers respect the lease")
@@ -108,7 +121,9 @@ class RaftConfig:
     max_idempotency_keys: int = 1_000_000
 
     def __post_init__(self) -> None:
-        settle(self, "heartbeat_interval", "tick", "proposal_timeout")
+        if type(self.heartbeat_interval) is not _OwnInterval:
+            settle(self, "heartbeat_interval")
+        settle(self, "tick", "proposal_timeout")
         object.__setattr__(self, "election_timeout", _range(self.election_timeout))
         low, high = self.election_timeout
         # §5.6: broadcastTime ≪ electionTimeout ≪ MTBF. A timeout below the heartbeat interval would depose healthy
@@ -135,11 +150,14 @@ class RaftConfig:
     def in_ticks(self) -> CoreConfig:
         """Return the Raft algorithm's parameters (:class:`CoreConfig`), with the timeouts converted to clock ticks."""
         low, high = self.election_timeout
+        election, heartbeat = round(low / self.tick), max(1, round(self.heartbeat_interval / self.tick))
+        is_exact = type(self.heartbeat_interval) is not _OwnInterval or self.core.lease_reads or self.trusted
         return replace(
             self.core,
-            election_ticks=round(low / self.tick),
+            election_ticks=election,
             election_spread=max(1, round((high - low) / self.tick)),
-            heartbeat_ticks=max(1, round(self.heartbeat_interval / self.tick)),
+            heartbeat_ticks=heartbeat,
+            idle_heartbeat_ticks=0 if is_exact else max(heartbeat, election // _IDLE_HEARTBEATS),
             trusted=self.core.trusted.union(map(str, self.trusted)),
         )
 
@@ -152,7 +170,9 @@ def _range(given: Any) -> tuple[float, float]:
     return duration(f"{name}[0]", low), duration(f"{name}[1]", high)
 
 
-MEMBER_CONFIG: Final = RaftConfig(forward=True, election_timeout=(1.0, 2.0), proposal_timeout=15.0)
+MEMBER_CONFIG: Final = RaftConfig(
+    forward=True, election_timeout=(1.0, 2.0), heartbeat_interval=_OwnInterval(0.05), proposal_timeout=15.0
+)
 """The default of a ``RaftMember`` and an ``EmbeddedNode``. A proposal outlasts several elections."""
 
 

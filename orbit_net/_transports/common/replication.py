@@ -7,6 +7,7 @@ carries the resulting writes. So only the leader needs to understand a request.
 from __future__ import annotations
 
 from enum import Enum
+from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
@@ -85,10 +86,11 @@ class Group(Protocol):
     async def wait_usable(self, timeout: float) -> None:
         """Wait until a leader is known, and all members understand requests. No error leaves a request in doubt."""
 
-    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
+    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float, send_by: float = inf) -> Outcome:
         """Have the leader evaluate a JSON value, and return once this member has applied the outcome.
 
-        The request takes effect at most once, and never after a later request of this member.
+        The request takes effect at most once, and never after a later request of this member. Without a leader, it
+        fails at the event loop's time ``send_by``, unless it has been sent.
         """
 
     async def read_index(self, timeout: float) -> None:

@@ -384,6 +384,13 @@ class RaftConsensus(Openable):
         return f"<RaftConsensus {self.node_id}: {what}>"
 
 
+class ConsensusView(RaftConsensus):
+    """The public face of a ``node`` that its owner has built."""
+
+    def __init__(self, node: RaftNode) -> None:
+        self._node = node
+
+
 def node_of(consensus: object) -> RaftNode:
     """Return the node behind a user's argument. Raises :class:`ConfigurationError` if it is of another type."""
     if not isinstance(consensus, RaftConsensus):

@@ -31,7 +31,7 @@ from orbit_net._transports.raft.storage.encoding import (
     encode_entries,
     membership_field,
 )
-from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
+from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK, Sharing
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import (
@@ -322,6 +322,8 @@ def _forward_response_to_proto(response: ForwardResponse) -> ForwardResponseProt
         indexes=[index for index, _ in response.outcomes],
         errors={position: error for position, (_, error) in enumerate(response.outcomes) if error},
         refusal=response.refusal,
+        taken=response.taken,
+        sharing=response.sharing.value,
     )
 
 
@@ -331,7 +333,8 @@ def forward_response_from_proto(message: PeerMessageProto) -> ForwardResponse:
     if response is None:
         raise DecodeError("expected the response to a forwarded Raft request")
     outcomes = [(index, response.errors.get(position, "")) for position, index in enumerate(response.indexes)]
-    return ForwardResponse(response.session, response.number, outcomes, response.refusal)
+    sharing = Sharing(min(response.sharing, Sharing.ALL))
+    return ForwardResponse(response.session, response.number, outcomes, response.refusal, response.taken, sharing)
 
 
 def outcome_query_to_proto(query: OutcomeQuery) -> PeerMessageProto:

@@ -45,6 +45,7 @@ from orbit_net._transports.raft.members.promotion import PromotionCheck
 from orbit_net._transports.raft.members.removal import RemovalCheck
 from orbit_net._transports.raft.peer_auth import PeerAuthenticator
 from orbit_net._transports.raft.running.driver import Driver
+from orbit_net._transports.raft.running.node_stats import emit_keys
 from orbit_net._transports.raft.sending.basic_messages import completed_request
 from orbit_net._transports.raft.sending.call_sender import CallSender, has_only_calls
 from orbit_net._transports.raft.sending.grpc_transport import GrpcRaftTransport
@@ -77,6 +78,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.closing import Caller
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
+    from orbit_net._transports.common.replication import Execute, Outcome
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
@@ -213,7 +215,7 @@ class RaftNode:
         leader_listeners: Called when the leader may have changed. They must not block or raise.
         turn_listeners: Called after each turn of the driver and when it stops, under the same rules. Keyed by owner.
         replies: Routes responses to the incoming calls that carried the requests.
-        system: The group's own state. On the leader, ``evaluator`` turns requests for it into entries.
+        system: The group's own state. On the leader, ``evaluator`` turns requests into entries, with ``execute``.
         support: Which members can apply those entries.
         changes: Runs the program's changes of the members and the leader. By default that is this node.
     """
@@ -229,6 +231,7 @@ class RaftNode:
         handlers: Iterable[RaftEventHandler],
         random: Random,
         security: ClusterSecurity | None,
+        execute: Execute | None = None,
     ) -> None:
         if state_machine is not None and storage is None:
             raise ConfigurationError(
@@ -245,8 +248,7 @@ class RaftNode:
         self.system = SystemState(config.max_idempotency_keys, self._on_receipt)
         machines = MachineCheck(str(node_id), has_machine=state_machine is not None)
         self.support = MemberSupport(str(node_id), self.key_clock, machines)
-        self.evaluator = Evaluator(self.system, self.key_clock)
-        self.evaluator.objection = lambda: self.support.objection(self.started().core.log.membership.members)
+        self.evaluator = Evaluator(self.system, self.key_clock, self.support, execute)
         self.replies = ReplyRouter()
         self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))
         self.recognition = PeerAuthenticator(node_id, security)
@@ -481,6 +483,12 @@ class RaftNode:
         if forward and self._forwarder is not None:
             return self._forwarder.propose(command, timeout)
         return self._propose_here(driver, command, timeout)
+
+    def submit(self, part: bytes, timeout: float, send_by: float) -> Awaitable[Outcome]:
+        """Have the leader evaluate a part, on a node that forwards. Await the outcome."""
+        self._here()
+        assert self._forwarder is not None
+        return self._forwarder.submit(part, timeout, send_by)
 
     async def _propose_here(self, driver: Driver, command: bytes, timeout: float) -> Applied:
         return Applied(*await self._settle(driver, timeout, driver.propose(command)))
@@ -840,8 +848,6 @@ class RaftNode:
     def _on_receipt(self, now: int) -> None:
         self.key_clock.observe(now)
         if observed.raft is not None:
-            from orbit_net._transports.raft.running.node_stats import emit_keys  # noqa: PLC0415 - loaded only when observed
-
             emit_keys(str(self.node_id), self.system, now)
 
     def _on_turn(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import anyio
@@ -10,7 +11,7 @@ from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.common.replication import Outcome, Verdict
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.system.clock import LAG_ROW
-from orbit_net._transports.raft.system.entries import ENABLE, encode, new_id
+from orbit_net._transports.raft.system.entries import ENABLE, ENVELOPE, encode, encode_part, new_id
 from orbit_net._transports.raft.system.evaluator import LeaderNotReady, too_large
 from orbit_net._transports.raft.system.receipts import NOT_STORED
 from orbit_net._transports.raft.system.state import MAX_RESULT
@@ -104,13 +105,12 @@ class SystemClient:
             raise ProposalDropped(objection)
         await self._node.propose_encoded(ENABLE, timeout, forward=self._forward)
 
-    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float) -> Outcome:
+    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float, send_by: float = inf) -> Outcome:
         """Have the leader evaluate a request, once system entries are enabled."""
-        data = encode(new_id(), "request", key, request)
-        if len(data) > (limit := self._node.config.core.max_bytes):
-            return Outcome(Verdict.TOO_LARGE, too_large(len(data), limit), 0)
-        outcome: Outcome = (await self._node.propose_encoded(data, timeout)).result
-        return outcome
+        part = encode_part(key, request)
+        if (size := len(part) + ENVELOPE) > (limit := self._node.config.core.max_bytes):
+            return Outcome(Verdict.TOO_LARGE, too_large(size, limit), 0)
+        return await self._node.submit(part, timeout, send_by)
 
     async def join_queue(self, lock: str, timeout: float) -> None:
         """Add this node to the queue of a lock. Raises like a proposal, and so under a leader of 0.13.0."""

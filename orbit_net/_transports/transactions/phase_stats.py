@@ -45,11 +45,12 @@ def emit_begin(identity: TransactionId, node: NodeId) -> TransactionId:
     return replace(identity, context=context_of(fields)) if fields else identity
 
 
-def emit_commits(identity: TransactionId, node: NodeId, actors: Iterable[AddressableReference]) -> None:
-    """Emit the phases of participants that have voted and committed in one step."""
+def emit_each(
+    phase: str, identity: TransactionId, node: NodeId, actors: Iterable[AddressableReference], outcome: str
+) -> None:
+    """Emit the same phase for several participants."""
     for actor in actors:
-        emit_phase("participant", "vote", identity, node, [actor], "yes")
-        emit_phase("participant", "commit", identity, node, [actor], "done")
+        emit_phase("participant", phase, identity, node, [actor], outcome)
 
 
 class ShortTransaction:
@@ -78,8 +79,9 @@ class ShortTransaction:
         """Emit the phases of a commit."""
         if self._identity is not None:
             actors = self._actors
-            emit_commits(self._identity, self._node, actors)
+            emit_each("vote", self._identity, self._node, actors, "yes")
             emit_phase("coordinator", "decide", self._identity, self._node, actors, "committing")
+            emit_each("commit", self._identity, self._node, actors, "done")
             emit_phase("coordinator", "end", self._identity, self._node, actors, "committed")
         elif self._audience is not None:
             names = {name_of(draft[0]) for draft in self._drafts}

@@ -176,11 +176,11 @@ async def test_refusal_names_the_older_member_although_the_timeout_ends_a_later_
         await start(cluster)
         leader = await cluster.leader()
 
-        def object_and_fall_silent():
+        def object_and_fall_silent(members):
             cluster.drops = lambda message: True
             return "c runs an older release"
 
-        node_of(leader).evaluator.objection = object_and_fall_silent
+        node_of(leader).support.objection = object_and_fall_silent
         with pytest.raises(ProposalDropped, match="c runs an older release"):
             await leader.propose(UserCommand("x"), idempotency_key="one", timeout=2.5 * CONFIG.heartbeat_interval)
 

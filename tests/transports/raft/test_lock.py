@@ -93,12 +93,12 @@ async def test_100_waiters_enter_at_once_after_each_release_with_a_few_writes_ea
 
 async def test_first_lock_waits_for_the_upgrade_of_a_member_and_names_it_once(caplog):
     async with key_value_group() as cluster, anyio.create_task_group() as tasks:
-        job, evaluator = Job(cluster), node_of(await cluster.leader()).evaluator
-        evaluator.objection = lambda: "c runs an older release"
+        job, support = Job(cluster), node_of(await cluster.leader()).support
+        support.objection = lambda members: "c runs an older release"
         tasks.start_soon(job.run, A)
         await anyio.sleep(4 * TTL)
         assert (job.tokens, job.losses, caplog.text.count("c runs an older release")) == ([], [], 1)
-        evaluator.objection = lambda: None
+        support.objection = lambda members: None
         await eventually(lambda: job.holder == A, 5)
         tasks.cancel_scope.cancel()
 

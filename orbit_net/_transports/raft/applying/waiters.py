@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -33,10 +34,11 @@ class Applied:
 class PendingRequest:
     """A future for one task. ``done`` is true once it has a result or an error.
 
-    ``context`` is the proposer's trace context.
+    ``context`` is the proposer's trace context. Without a leader, it is not sent after ``send_by``. ``shared`` is the
+    call that stands for it in a shared request.
     """
 
-    __slots__ = ("_error", "_event", "context", "done", "index", "result", "term")
+    __slots__ = ("_error", "_event", "context", "done", "index", "result", "send_by", "shared", "term")
 
     def __init__(self) -> None:
         self.context: Context = ()
@@ -44,6 +46,8 @@ class PendingRequest:
         self.index = 0
         self.term = 0
         self.result: Any = None
+        self.send_by = inf
+        self.shared: Any = None
         self._error: BaseException | None = None
         self._event = current_backend().new_wakeup()
 

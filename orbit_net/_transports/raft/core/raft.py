@@ -401,7 +401,7 @@ class RaftCore:
     def _tick_leader(self) -> None:
         self._dirty |= self._replicator.fall_due()
         self._since_heartbeat += 1
-        if self._since_heartbeat >= self.config.heartbeat_ticks:
+        if self._since_heartbeat >= self.config.heartbeat_ticks and self._since_heartbeat >= self._heartbeat_ticks():
             self._send_heartbeats()
         for progress in self.progress.values():
             if progress.give_up_snapshot(self.config.election_ticks):
@@ -415,6 +415,15 @@ class RaftCore:
                 self._append(b"", None)
             self._dirty = True
             self._maybe_commit()
+
+    def _heartbeat_ticks(self) -> int:
+        """Return the time between heartbeats. It is longer while they can reveal nothing but a failure."""
+        config, log, latest = self.config, self.log, self._rounds.number
+        if config.idle_heartbeat_ticks and log.stable == log.commit == log.last_index:
+            followers = self.progress.values()
+            if all(one.acked == latest and one.match == log.commit and one.told for one in followers):
+                return config.idle_heartbeat_ticks
+        return config.heartbeat_ticks
 
     def _check_quorum(self) -> None:
         """Step down without a majority (thesis §6.2), and stop replicating to members whose removal is committed."""
@@ -731,12 +740,13 @@ class RaftCore:
             elif progress.reject(response.rejected, hint):
                 self._dirty = True
             return
-        self._dirty = True
         if not promised:
             progress.follow(response.match)
+            self._dirty = True
             return
-        if progress.acknowledge(response.match):
+        if progress.acknowledge(response.match) and response.match > self.log.commit:
             self._maybe_commit()
+        self._dirty = self._dirty or self._replicator.owes(progress)
         if response.sender == self.transferee:
             self._finish_transfer(response.sender)
 
@@ -753,7 +763,6 @@ class RaftCore:
         for entry in log.slice(log.commit + 1, index):
             self._uncommitted -= min(self._uncommitted, len(entry.command))
         log.commit_to(index)
-        self._dirty = True
         self._reads.begin_term()
         if log.membership_index <= index:
             self._after_membership(log.membership)
@@ -801,9 +810,13 @@ class RaftCore:
         self._dirty = False
         self._messages += self._replicator.appends(self._rounds.number)
 
-    def tell_commit(self) -> None:
-        """Send the commit index to the followers now, instead of with the next entries or within two ticks."""
-        self._dirty |= self._replicator.fall_due(at_once=True)
+    def tell_commit(self, peer: str | None = None) -> None:
+        """Send the commit index to a follower, or all, now instead of with the next entries or within two ticks."""
+        if peer is None:
+            self._dirty |= self._replicator.fall_due(at_once=True)
+        elif (progress := self.progress.get(peer)) is not None:
+            progress.awaits = self.log.commit
+            self._dirty = True
 
     # --- results out -----------------------------------------------------------------------------
 
@@ -891,11 +904,11 @@ class RaftCore:
 
     def ticks_until_due(self) -> int:
         """Return after how many ticks the driver must wake. Without other input, earlier ones only advance counters."""
-        heartbeat = self.config.heartbeat_ticks
+        heartbeat = self.config.idle_heartbeat_ticks or self.config.heartbeat_ticks
         if self.role is Role.LEADER:
             if self._replicator.needs_ticks or self.eligibility.newcomers:
                 return 1
-            ticks = min(heartbeat - self._since_heartbeat, self.timer.until_silent)
+            ticks = min(self._heartbeat_ticks() - self._since_heartbeat, self.timer.until_silent)
         elif self.timer.expired and self.leader is None and not self._may_campaign:
             ticks = _REST_HEARTBEATS * heartbeat
         else:

@@ -54,6 +54,7 @@ class Progress:
         "acked",
         "active",
         "admitted",
+        "awaits",
         "gone",
         "heard",
         "inflight",
@@ -82,6 +83,8 @@ class Progress:
         self.acked = 0
         """The last heartbeat round that the follower has acknowledged."""
         self.sent_commit = 0
+        self.awaits = 0
+        """A commit index for which a caller on the follower waits."""
         self.inflight: deque[int] = deque()
         """The last index of each unacknowledged request, ascending. At most one while probing."""
         self.pending_snapshot = 0
@@ -426,10 +429,14 @@ class Replicator:
                 self._term, self._node, peer, prev, term, (), commit, round_, progress.admitted_log
             )
 
+    def owes(self, progress: Progress) -> bool:
+        """Return whether a follower has yet to be sent entries or a due commit index."""
+        return progress.next <= self._log.last_index or progress.sent_commit < max(self._due, progress.awaits)
+
     def appends(self, round_: int) -> Iterator[Message]:
         """Yield all that the followers' windows allow: entries, a due commit index, or a snapshot."""
         for peer, progress in self._progress.items():
-            while not progress.paused:
+            while not progress.paused and self.owes(progress):
                 message = self._next(peer, progress, round_)
                 if message is not None:
                     yield message
@@ -447,9 +454,6 @@ class Replicator:
         if not prev and progress.log_id and (first := log.first_snapshot()) is not None:
             return self._snapshot(peer, progress, first, round_)
         entries = log.batch(progress.next, self._config.max_entries, self._config.max_bytes)
-        # Nothing to send; heartbeats maintain leadership.
-        if not entries and progress.sent_commit >= self._due:
-            return None
         progress.sent_commit = log.commit
         if entries:
             progress.sent(entries[-1].index)

@@ -26,19 +26,24 @@ may have chosen that request's index before the read began.
 The leader replaces a system request with an entry that has the request's ID. That ID stands for the command in rule 3,
 and no other caller has it. So only a timeout or a snapshot leaves the outcome of such a request unknown.
 
+Consecutive *parts* of a batch become one system request, and so share an entry, as far as the leader's last response
+allows. The leader may take only the first ones. The rest is queued again, like rejected commands.
+
 A leader sends its requests to itself, so a change of role needs no further rule.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from math import inf
+from itertools import islice
+from math import inf, nextafter
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._transports.raft.applying.unknown_outcome import after_sending
 from orbit_net._transports.raft.core.messages import not_leader
 from orbit_net._transports.raft.forwarding.messages import ForwardRequest
-from orbit_net._transports.raft.system.entries import MARK, identity_of
+from orbit_net._transports.raft.forwarding.shared_call import SharedCall, joined, unjoined
+from orbit_net._transports.raft.system.entries import ENVELOPE, MARK, Sharing, identity_of
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
@@ -92,6 +97,7 @@ class ForwardingCore:
         self._confirmed_reads: dict[PendingRequest, int] = {}
         self._handshake: _Batch | None = None
         self._accepted_term = 0  # the term whose leader has accepted the handshake
+        self._sharing = 0, Sharing.NONE  # a term, and what its leader has accepted
         self._membership_index = 0
         self._paused_until = 0, -inf
         """A term and a time: a pause ends with its leader, so that a transfer delays nothing further."""
@@ -131,6 +137,7 @@ class ForwardingCore:
     def _queue_again(self, calls: list[tuple[PendingRequest, bytes]]) -> None:
         """Put commands that were sent in vain before the queued ones, which were all proposed later."""
         if calls:
+            calls = unjoined(calls)
             self._queued = dict(calls) | self._queued
             self._queued_bytes += sum([len(command) for _, command in calls])
 
@@ -145,6 +152,12 @@ class ForwardingCore:
 
     def forget(self, call: PendingRequest) -> None:
         """Drop an abandoned call. A command that is still queued is never sent."""
+        if (shared := call.shared) is not None:
+            call.shared = None
+            shared.waiting -= 1
+            if shared.waiting:
+                return
+            call = shared
         self._queued_bytes -= len(self._queued.pop(call, b""))
         self._appended.pop((call.term, call.index), None)
         self._queued_reads.pop(call, None)
@@ -187,6 +200,9 @@ class ForwardingCore:
         if obstacle := self._obstacle():
             self._reject_unsent(obstacle)
             return []
+        if raft.leader is None:
+            for call in [call for call in self._queued if call.send_by <= now]:
+                self._fail(call, self.timeout_error(call, is_read=False))
         # Without an entry of this term, the log may lack the cluster ID, which the leader requires.
         is_following = raft.log.last_term == raft.term or raft.leader in raft.config.trusted
         if raft.leader is None or not is_following or (raft.term, now) < self._paused_until:
@@ -227,15 +243,20 @@ class ForwardingCore:
     def _batch_commands(self) -> _Batch:
         """Take as many queued commands as an AppendEntries request may carry."""
         limits, size = self._raft.config, 0
-        calls: dict[PendingRequest, int] = {}
-        for call, command in self._queued.items():
-            if len(calls) == limits.max_entries or size + len(command) > limits.max_bytes:
+        queued: list[tuple[PendingRequest, bytes]] = []
+        for each in islice(self._queued.items(), limits.max_entries):
+            if queued and size + len(each[1]) + ENVELOPE * (len(queued) + 1) > limits.max_bytes:
                 break
-            calls[call] = len(calls)
-            size += len(command)
+            queued.append(each)
+            size += len(each[1])
         self._queued_bytes -= size
+        for call, _ in queued:
+            del self._queued[call]
         request = self._new_request()
-        request.commands = [(self._queued.pop(call), call.context) for call in calls]
+        term, sharing = self._sharing
+        requests = joined(queued, sharing if term == request.term else Sharing.NONE)
+        request.commands = [(command, call.context) for call, command in requests]
+        calls = {call: position for position, (call, _) in enumerate(requests)}
         log = self._raft.log
         after = log.last_index if log.last_term == request.term else 0
         identities = frozenset([identity_of(command) for command, _ in request.commands])
@@ -269,9 +290,14 @@ class ForwardingCore:
             self.link_failed(request.term, response.refusal, now, is_refusal=True)
             return
         self._accepted_term, self._failure = request.term, ""
+        if not request.is_read:
+            self._sharing = request.term, response.sharing
         rejected = []
+        last_index = max(response.outcomes)[0] if response.taken else None
         for call, position in batch.calls.items():
             index, error = response.outcomes[position]
+            if index == last_index and isinstance(call, SharedCall):
+                rejected += call.cut(response.taken)
             if error:
                 call.fail(ProposalDropped(error))
             elif request.is_read:
@@ -280,7 +306,9 @@ class ForwardingCore:
                 self._expect(call, batch, index, request.commands[position][0])
             else:
                 rejected.append((call, request.commands[position][0]))
-                self._paused_until = request.term, now + self._config.heartbeat_interval
+        if rejected:  # after a full entry, only until the next turn
+            until = nextafter(now, inf) if response.taken else now + self._config.heartbeat_interval
+            self._paused_until = request.term, until
         self._queue_again(rejected)
 
     def _expect(self, call: PendingRequest, batch: _Batch, index: int, command: bytes) -> None:
@@ -359,7 +387,10 @@ class ForwardingCore:
             index = seen.get(identity_of(command))
             if index is not None and command.startswith(MARK):
                 call.term, call.index = batch.request.term, index
-                _complete(call, *batch.results[index][1:])
+                _, result, error = batch.results[index]
+                if isinstance(call, SharedCall):
+                    lost += call.cut(len(result.result))
+                _complete(call, result, error)
             elif batch.has_gap or index is not None:
                 call.fail(OutcomeUnknown("the Raft leader changed before it responded; the command may be applied"))
             else:

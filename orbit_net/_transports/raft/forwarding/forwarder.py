@@ -23,23 +23,28 @@ forwarded requests.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from anyio.lowlevel import checkpoint
 
 from orbit_net._base.observe.topics import observed
+from orbit_net._transports.common.model.frozen import builder
 from orbit_net._transports.raft.applying.waiters import Applied, PendingRequest
 from orbit_net._transports.raft.forwarding.core import ForwardingCore
+from orbit_net._transports.raft.running.node_stats import ReportedWaiter
 from orbit_net.errors import NotLeader
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from orbit_net._transports.common.feature_settings import RaftConfig
+    from orbit_net._transports.common.replication import Outcome
     from orbit_net._transports.raft.forwarding.intake import ForwardIntake
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest, ForwardResponse
     from orbit_net._transports.raft.forwarding.reachability import LeaderReachability
     from orbit_net._transports.raft.running.driver import Driver
+
+_new_applied: Final = builder(Applied)
 
 
 class Forwarder:
@@ -71,16 +76,21 @@ class Forwarder:
 
     async def propose(self, command: bytes, timeout: float) -> Applied:
         """Return once ``command`` is applied on this node."""
-        self._driver.check_running()
-        if observed.raft is None:
-            call = PendingRequest()
-        else:
-            from orbit_net._transports.raft.running.node_stats import ReportedWaiter  # noqa: PLC0415 - loaded only when observed
-
-            call = ReportedWaiter(self._driver.core.id)
-        self._core.propose(call, command)
+        call = self._queue(command)
         result = await self._wait(call, timeout, is_read=False)
-        return Applied(call.index, result)
+        return _new_applied(call.index, result)
+
+    def submit(self, part: bytes, timeout: float, send_by: float) -> Awaitable[Outcome]:
+        """Queue a part, which without a leader fails at ``send_by``. Await its outcome."""
+        call = self._queue(part)
+        call.send_by = send_by
+        return self._wait(call, timeout, is_read=False)
+
+    def _queue(self, command: bytes) -> PendingRequest:
+        self._driver.check_running()
+        call = PendingRequest() if observed.raft is None else ReportedWaiter(self._driver.core.id)
+        self._core.propose(call, command)
+        return call
 
     async def read_index(self, timeout: float) -> int:
         """Return the leader's read index once it is applied on this node."""

@@ -41,7 +41,7 @@ class ForwardIntake:
         self._term = 0  # the last term in which this process has served a request as the leader
         self._responses: BoundedDict[tuple[str, int], ForwardResponse] = BoundedDict(_MAX_SESSIONS)
         self._reads: dict[str, tuple[ForwardRequest, PendingRequest, Reply]] = {}
-        self._uncommitted: deque[int] = deque()  # the last index of each batch from another node
+        self._uncommitted: deque[tuple[int, str]] = deque()  # the last index of each batch from another node
 
     def receive(self, request: ForwardRequest, reply: Reply) -> None:
         """Serve a request in the next turn. An overloaded node drops it, and the sender retransmits it."""
@@ -59,7 +59,11 @@ class ForwardIntake:
         elif request.is_read and not self._refusal(request):
             self._start_read(request, reply)
         else:
-            reply(ForwardResponse(request.session, request.number, refusal=self._refusal(request)))
+            reply(self._response(request))
+
+    def _response(self, request: ForwardRequest) -> ForwardResponse:
+        sharing = self._driver.evaluator.sharing(self._driver.core)
+        return ForwardResponse(request.session, request.number, refusal=self._refusal(request), sharing=sharing)
 
     def _refusal(self, request: ForwardRequest) -> str:
         core = self._driver.core
@@ -71,42 +75,43 @@ class ForwardIntake:
         core, key = self._driver.core, (request.sender, request.session)
         response = self._responses.get(key)
         if response is None or response.number < request.number:
-            response = ForwardResponse(request.session, request.number, refusal=self._refusal(request))
+            response = self._response(request)
             before = core.log.last_index
             if not response.refusal:
-                response.outcomes = self._append_all(request, received_at)
+                response.outcomes, response.taken = self._append_all(request, received_at)
             if request.sender != core.id and core.log.last_index > before:
-                self._uncommitted.append(core.log.last_index)
+                self._uncommitted.append((core.log.last_index, request.sender))
         self._responses[key] = response
         reply(response)
 
-    def _append_all(self, request: ForwardRequest, received_at: float) -> list[tuple[int, str]]:
+    def _append_all(self, request: ForwardRequest, received_at: float) -> tuple[list[tuple[int, str]], int]:
         """Append commands up to the first that must wait. The sender repeats all from there, in their order."""
-        outcomes = []
+        outcomes, taken = [], 0
         now = self._driver.timers.now
         end = now() + _MAX_EVALUATION
         with suppress(LeaderNotReady):
             for command, context in request.commands:
-                outcomes.append(self._append(command, context, received_at))
-                if command.startswith(MARK) and now() > end:
+                index, error, taken = self._append(command, context, received_at, end)
+                outcomes.append((index, error))
+                if taken or (command.startswith(MARK) and now() > end):
                     break
-        return outcomes + [(0, "")] * (len(request.commands) - len(outcomes))
+        return outcomes + [(0, "")] * (len(request.commands) - len(outcomes)), taken
 
-    def _append(self, command: bytes, context: Context, received_at: float) -> tuple[int, str]:
+    def _append(self, command: bytes, context: Context, received_at: float, end: float) -> tuple[int, str, int]:
         core = self._driver.core
         try:
-            index = self._driver.append(command, context)
+            index, taken = self._driver.append(command, context, until=end)
         except NotLeader:
-            return 0, ""
+            return 0, "", 0
         except LeaderNotReady:
             raise
         except ProposalDropped as error:
-            return 0, str(error) if core.transferee is None else ""
+            return 0, str(error) if core.transferee is None else "", 0
         if context and observed.raft is not None:
             from orbit_net._base.observe.raft import EntryPhase  # noqa: PLC0415 - loaded only when observed
 
             observed.raft.tell(EntryPhase(core.id, index, "append", anyio.current_time() - received_at, context))
-        return index, ""
+        return index, "", taken
 
     def _start_read(self, request: ForwardRequest, reply: Reply) -> None:
         pending, waiter, _ = self._reads.get(request.sender, (None, None, None))
@@ -116,7 +121,7 @@ class ForwardIntake:
         self._reads[request.sender] = request, waiter, reply
 
     def after_turn(self) -> None:
-        """Respond to confirmed reads, and send the commit index at once if another node's caller waits for it."""
+        """Respond to confirmed reads, and send the commit index at once to each node whose caller waits for it."""
         if not (self._reads or self._uncommitted):
             return
         driver = self._driver
@@ -124,15 +129,12 @@ class ForwardIntake:
             self._reads.clear()
             self._uncommitted.clear()
             return
-        is_awaited = False
-        while self._uncommitted and self._uncommitted[0] <= driver.core.log.commit:
-            self._uncommitted.popleft()
-            is_awaited = True
+        while self._uncommitted and self._uncommitted[0][0] <= driver.core.log.commit:
+            _, sender = self._uncommitted.popleft()
+            driver.announce_commit(sender)
         for sender in [sender for sender, (_, waiter, _) in self._reads.items() if waiter.done]:
             _finish_read(*self._reads.pop(sender))
-            is_awaited |= sender != driver.core.id
-        if is_awaited:
-            driver.announce_commit()
+            driver.announce_commit(sender)
 
 
 def _finish_read(request: ForwardRequest, waiter: PendingRequest, reply: Reply) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -21,6 +23,7 @@ from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
 from orbit_net._transports.raft.core.log import commit_matching
 from orbit_net._transports.raft.core.messages import Role
 from orbit_net._transports.raft.running.disk_watch import DiskWatch
+from orbit_net._transports.raft.running.node_stats import NodeReport
 from orbit_net._transports.raft.running.outcome_recorder import OutcomeRecorder
 from orbit_net._transports.raft.running.ticker import Ticker
 from orbit_net._transports.raft.snapshots.compactor import Compactor
@@ -52,7 +55,6 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
     from orbit_net._transports.raft.core.outcome_history import OutcomeRecord
     from orbit_net._transports.raft.core.raft import RaftCore
-    from orbit_net._transports.raft.running.node_stats import NodeReport
     from orbit_net._transports.raft.state_machine import AnyStateMachine
     from orbit_net._transports.raft.storage.memory import Storage
     from orbit_net._transports.raft.system.evaluator import Evaluator
@@ -104,7 +106,7 @@ class Driver:
         if record is not None:
             self.outcomes.history.load(record)
         self.recorder = OutcomeRecorder(self.outcomes.history, core.log, storage, self._writer, is_enabled=has_machine)
-        self._evaluator = evaluator
+        self.evaluator = evaluator
         self._machines = machines
         self._applier = Applier(
             state_machine,
@@ -164,7 +166,7 @@ class Driver:
         waiter = PendingRequest()
 
         def append() -> None:
-            index = self.append(command)
+            index, _ = self.append(command)
             self.waiters.expect(waiter, index, self.core.term)
 
         self._enqueue(append, waiter)
@@ -176,20 +178,21 @@ class Driver:
         waiter = report.proposal()
 
         def append() -> None:
-            index = self.append(command, waiter.context)
+            index, _ = self.append(command, waiter.context)
             self.waiters.expect(waiter, index, self.core.term)
             report.appended(waiter)
 
         self._enqueue(append, waiter)
         return waiter
 
-    def append(self, command: bytes, context: Context = ()) -> int:
-        """Append a command to the leader's log inside a turn, and return its index. Raises like the core's method."""
+    def append(self, command: bytes, context: Context = (), *, until: float = inf) -> tuple[int, int]:
+        """Append a command to the leader's log inside a turn. Returns and raises like :meth:`Evaluator.append`."""
         if not self._applier.has_had_command and self.is_leader:
             self._machines.check(command, self.core.log.membership.members)
-        if command.startswith(MARK):
-            return self._evaluator.append(self.core, self._applier.index, command, _now(), context)
-        return self.core.propose(command, timestamp=_now(), context=context)
+        if not command.startswith(MARK):
+            return self.core.propose(command, timestamp=_now(), context=context), 0
+        clock = self._clock
+        return self.evaluator.append(self.core, self._applier.index, command, _now(), context, lambda: clock() > until)
 
     def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
         """Keep a request for a later turn, and return True, until a new cluster has committed its first entry.
@@ -208,8 +211,6 @@ class Driver:
     def _reporting(self) -> NodeReport:
         """Return the emitter of observer events, created on first use."""
         if self._report is None:
-            from orbit_net._transports.raft.running.node_stats import NodeReport  # noqa: PLC0415 - loaded only when observed
-
             self._report = NodeReport(self.core.id)
         return self._report
 
@@ -265,13 +266,15 @@ class Driver:
         self._enqueue(action)
         return True
 
-    def announce_commit(self) -> None:
-        """Send the commit index to the followers in the next turn, unless the driver has stopped or is overloaded."""
-        self.in_next_turn(self._tell_commit)
+    def announce_commit(self, peer: str | None = None) -> None:
+        """Send the commit index to a follower, or all, in the next turn, unless the driver is stopped or overloaded."""
+        progress = None if peer is None else self.core.progress.get(peer)
+        if peer is None or (progress is not None and progress.sent_commit < self.core.log.commit):
+            self.in_next_turn(partial(self._tell_commit, peer))
 
-    def _tell_commit(self) -> None:
+    def _tell_commit(self, peer: str | None) -> None:
         if self.is_leader:
-            self.core.tell_commit()
+            self.core.tell_commit(peer)
 
     def learn_commit(self, entry: EntryId) -> None:
         """Commit up to an entry that the leader has reported as committed, as soon as the log has it."""

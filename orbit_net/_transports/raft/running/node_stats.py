@@ -1,4 +1,4 @@
-"""Emits the observer events of a Raft node. Imported only when there is an observer."""
+"""Emits the observer events of a Raft node."""
 
 from __future__ import annotations
 

@@ -146,13 +146,20 @@ class ReplyQueue:
         self._is_leader_unreachable = is_leader_unreachable
         self._queue: deque[Message | ForwardResponse | OutcomeReport] = deque()
         self._more = LoneSignal()
+        self._last: AppendEntriesResponse | None = None
 
     def put(self, message: Message | ForwardResponse | OutcomeReport) -> None:
         """Queue a response."""
         # Dropping is safe: a node that misses a response sends another request.
-        if len(self._queue) < _LIMIT:
-            self._queue.append(message)
-            self._more.set()
+        if len(self._queue) >= _LIMIT:
+            return
+        if type(message) is AppendEntriesResponse:
+            # A request that only brings the commit index gets the last response again. A heartbeat has a new round.
+            if message.success and message == self._last:
+                return
+            self._last = message
+        self._queue.append(message)
+        self._more.set()
 
     async def send_all(self, stream: ServerStream[PeerMessageProto, PeerMessageProto]) -> None:
         """Send queued responses until the stream ends."""

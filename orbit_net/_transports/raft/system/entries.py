@@ -8,6 +8,7 @@ request  fields        entry
 ======== ============= ==========================================================================================
 enable                 ``enable``
 request  key, value    ``writes``: whether it has succeeded, the result, the writes and a *stamp*
+many     parts         ``writes`` of the first parts (see :mod:`.shared_entry`), and their receipts if any
 command  key, command  ``command``: a stamp, whether an earlier entry may have used the key, and the command
 token    lock, nodes   ``writes`` of the row ``token`` and of the lock's queue, with that token as the result
 queue    lock, node    ``writes`` of the lock's queue
@@ -16,20 +17,40 @@ keyed                  ``repeat``: the index and the result of the first entry; 
 
 A stamp has a key's name and fingerprint, the key time and the key's expiry, both in milliseconds. Before an entry with
 a stamp, the leader may append ``writes`` of its own, for the row of :mod:`.clock`.
+
+A *part* is a key and a value. The receipts of a shared entry are a sixth field, of format 2, at which 0.13.0 stops: the
+key time, and the name, the fingerprint, the expiry and the result of each key.
 """
 
 from __future__ import annotations
 
 import os
-from typing import Any, Final
+from enum import IntEnum
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
+
+if TYPE_CHECKING:
+    from orbit_net._transports.common.idempotency import IdempotencyKey
 
 MARK: Final = b' ["orbit '
 """The start of a request or an entry of any format."""
 _HEAD: Final = ' ["orbit 1","'
 _ID_BYTES: Final = 12
 _ID_END: Final = len(_HEAD) + 2 * _ID_BYTES
+ENVELOPE: Final = _ID_END + 64
+"""The most bytes that a request adds to its parts, or a shared entry to its outcomes, writes and receipts."""
+_UNKEYED: Final = ord("+")
+_KEYED: Final = ord("*")
+"""The first bytes of a part. It never leaves its member in this form."""
+
+
+class Sharing(IntEnum):
+    """The parts that a leader lets share an entry."""
+
+    NONE = 0
+    UNKEYED = 1
+    ALL = 2
 
 
 def new_id() -> str:
@@ -39,7 +60,28 @@ def new_id() -> str:
 
 def encode(identity: str, *fields: Any) -> bytes:
     """Return the request or the entry with an ID, a kind and its fields."""
-    return f'{_HEAD}{identity}",{write_unicode_json(fields)[1:]}'.encode()
+    return f'{_HEAD}{identity}",{write_unicode_json(fields, may_be_deep=False)[1:]}'.encode()
+
+
+def encode_part(key: IdempotencyKey | None, value: Any) -> bytes:
+    """Return the part for a request that the leader is to evaluate."""
+    text = write_unicode_json((key, value), may_be_deep=False)
+    return f"{'+' if key is None else '*'}{text}".encode()
+
+
+def may_share(command: bytes, accepted: Sharing) -> bool | None:
+    """Return whether a part may share an entry under a leader that has ``accepted`` some, or None for no part."""
+    if command[0] == _UNKEYED:
+        return accepted > 0
+    return accepted is Sharing.ALL if command[0] == _KEYED else None
+
+
+def request_of(parts: list[bytes]) -> bytes:
+    """Return the request for one or more parts."""
+    head = f'{_HEAD}{new_id()}",'.encode()
+    if len(parts) == 1:
+        return b'%b"request",%b' % (head, parts[0][2:])
+    return b'%b"many",null,[%b]]' % (head, b",".join([part[1:] for part in parts]))
 
 
 def decode(data: bytes) -> list[Any]:

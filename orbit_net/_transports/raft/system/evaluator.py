@@ -1,4 +1,4 @@
-"""The leader's evaluation of system requests, which turns each into one entry.
+"""The leader's evaluation of system requests, which turns each into one entry. A request may have many parts.
 
 The leader evaluates a request against its *overlay*: the applied state, and on top of it the entries that it has
 appended since. So requests for one row need not wait for each other's commit. Three rules make that safe:
@@ -19,81 +19,89 @@ from orbit_net._transports.common.idempotency import REUSED, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.core.messages import Role, not_leader
 from orbit_net._transports.raft.system.clock import LAG_ROW
-from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
+from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, Sharing, decode, encode
 from orbit_net._transports.raft.system.lock_queues import joining, leaving
 from orbit_net._transports.raft.system.receipts import Receipt
+from orbit_net._transports.raft.system.shared_entry import SharedEntry
 from orbit_net._transports.raft.system.tokens import TOKEN_ROW
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from orbit_net._transports.common.replication import Execute
+    from orbit_net._transports.common.replication import Evaluation, Execute, Read
     from orbit_net._transports.raft.core.messages import Context
     from orbit_net._transports.raft.core.raft import RaftCore
     from orbit_net._transports.raft.system.clock import KeyClock
     from orbit_net._transports.raft.system.state import SystemState
+    from orbit_net._transports.raft.system.support import MemberSupport
 
 _FULL: Final = (
     "the Raft group has {:,} idempotency keys, or 256 MB of their results, and accepts a new one only when one has "
     "expired, or has the default time and is ten minutes old: try again later, pass a shorter idempotency_ttl, or "
     "raise max_idempotency_keys"
 )
+_INVALID: Final = (ValueError, TypeError, LookupError)
 
 
 class LeaderNotReady(ProposalDropped):
-    """The leader has yet to apply the entries of earlier terms."""
+    """The leader has yet to apply the entries of earlier terms, or takes a request only in another form."""
 
 
 class _Plan(NamedTuple):
-    """An entry, and what it adds to the overlay."""
+    """An entry, and what it adds to the overlay. ``taken`` is the number of its parts, if it has left others."""
 
     entry: bytes
     writes: Mapping[str, str | None] = {}
-    key: str | None = None
-    receipt: Receipt | None = None
+    receipts: Mapping[str, Receipt] = {}
+    taken: int = 0
 
 
 class Evaluator:
     """Appends the entries of system requests to the log of a leader whose replica is ``state``.
 
-    Attributes:
-        execute: Evaluates the requests for the table.
-        objection: Returns why some member may not understand system entries.
+    ``execute`` evaluates the requests for the table.
     """
 
-    def __init__(self, state: SystemState, clock: KeyClock) -> None:
+    def __init__(self, state: SystemState, clock: KeyClock, support: MemberSupport, execute: Execute | None) -> None:
         self.state = state
         self._clock = clock
-        self.execute: Execute | None = None
-        self.objection: Callable[[], str | None] = lambda: None
+        self._support = support
+        self._execute = execute
         self._term = 0
         self._appended: deque[tuple[int, _Plan]] = deque()
         self._rows: dict[str, tuple[int, str | None]] = {}
         """The index and the text of the last write of each row in the overlay."""
         self._receipts: dict[str, Receipt] = {}
 
-    def append(self, core: RaftCore, applied: int, request: bytes, now: int, context: Context = ()) -> int:
-        """Evaluate a request, append its entry, and return the index. Raises like :meth:`RaftCore.propose`.
+    def sharing(self, core: RaftCore) -> Sharing:
+        """Return which parts this leader lets share an entry."""
+        return self._support.sharing(core.log.membership.members)
 
-        ``applied`` is the index of the replica, and ``now`` the wall clock in Unix milliseconds.
+    def append(
+        self, core: RaftCore, applied: int, request: bytes, now: int, context: Context, is_late: Callable[[], bool]
+    ) -> tuple[int, int]:
+        """Evaluate a request, and append its entry. Raises like :meth:`RaftCore.propose`.
+
+        ``applied`` is the index of the replica, and ``now`` the wall clock in Unix milliseconds. Once it ``is_late``,
+        no further part is evaluated. Returns the entry's index, and the number of its parts if it has left others.
         """
         if core.role is not Role.LEADER:
             raise not_leader(core.leader)
         if request == ENABLE:
-            if not self.state.is_enabled and (objection := self.objection()) is not None:
+            if not self.state.is_enabled and (objection := self._support.objection(core.log.membership.members)):
                 raise ProposalDropped(objection)
-            return core.propose(request, timestamp=now, context=context)
+            return core.propose(request, timestamp=now, context=context), 0
         if applied < core.tracker.start:
             raise LeaderNotReady("the Raft leader is still applying the entries of earlier terms; try again later")
         self._trim_overlay(core.term, applied)
         try:
-            plan = self._plan(core, request, now)
-        except (ValueError, TypeError, LookupError) as error:
-            raise ProposalDropped(f"the Raft leader {core.id} cannot evaluate the request: {error}") from error
+            plan = self._plan(core, request, now, is_late)
+        except _INVALID as error:
+            raise ProposalDropped(_cannot_evaluate(core, error)) from error
         index = core.propose(plan.entry, timestamp=now, context=context)
         self._add_to_overlay(index, plan)
-        return index
+        return index, plan.taken
 
     # --- the overlay -----------------------------------------------------------------------------
 
@@ -106,15 +114,15 @@ class Evaluator:
             for row in plan.writes:
                 if self._rows[row][0] == index:
                     del self._rows[row]
-            if plan.key is not None and self._receipts[plan.key] is plan.receipt:
-                del self._receipts[plan.key]
+            for name, receipt in plan.receipts.items():
+                if self._receipts[name] is receipt:
+                    del self._receipts[name]
 
     def _add_to_overlay(self, index: int, plan: _Plan) -> None:
         self._appended.append((index, plan))
         for row, text in plan.writes.items():
             self._rows[row] = index, text
-        if plan.key is not None and plan.receipt is not None:
-            self._receipts[plan.key] = plan.receipt
+        self._receipts.update(plan.receipts)
 
     def _read(self, row: str) -> str | None:
         written = self._rows.get(row)
@@ -122,15 +130,20 @@ class Evaluator:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def _plan(self, core: RaftCore, request: bytes, wall: int) -> _Plan:
+    def _plan(self, core: RaftCore, request: bytes, wall: int, is_late: Callable[[], bool]) -> _Plan:
         identity, kind, fields, value = decode(request)
         if not self.state.is_enabled:
             raise ValueError("the log has no entry that enables it")
+        if kind == "many":
+            return self._plan_many(core, identity, value, wall, is_late)
         key, now = None, 0
         if fields is not None:
             key, now = IdempotencyKey(*fields), self._key_time(core, wall)
-            if (entry := self._answer_for_key(identity, kind, key, now)) is not None:
-                return _Plan(entry)
+            if (answer := self._answer_for_key(kind, key, now, {})) is not None:
+                verdict, text, first_index = answer
+                if verdict is Verdict.REPEATED:
+                    return _Plan(encode(identity, "repeat", first_index, text))
+                return _Plan(encode(identity, "refusal", verdict.value, text))
         index, limit = core.log.last_index + 1, core.config.max_bytes
         if kind == "command" and key is not None:
             plan = self._plan_command(identity, key, value, index, now)
@@ -153,23 +166,61 @@ class Evaluator:
             self._add_to_overlay(core.propose(plan.entry, timestamp=wall), plan)
         return now
 
-    def _answer_for_key(self, identity: str, kind: str, key: IdempotencyKey, now: int) -> bytes | None:
-        """Return the entry for a request that must not run."""
+    def _answer_for_key(
+        self, kind: str, key: IdempotencyKey, now: int, in_entry: Mapping[str, Receipt]
+    ) -> tuple[Verdict, str, int] | None:
+        """Return the verdict on a request that must not run, with the reason, or the first result and its index."""
         stored = self.state.receipts.find(key.name, now)
-        receipt = stored or self._receipts.get(key.name)
+        receipt = stored or self._receipts.get(key.name) or in_entry.get(key.name)
         if receipt is None:
             if self.state.receipts.is_full(now, self.state.max_keys):
-                return encode(identity, "refusal", Verdict.KEYS_FULL.value, _FULL.format(self.state.max_keys))
+                return Verdict.KEYS_FULL, _FULL.format(self.state.max_keys), 0
             return None
         if stored is None and kind == "command":  # only the state machine will show whether the first one succeeds
             return None
         if receipt.fingerprint != key.fingerprint:
-            return encode(identity, "refusal", Verdict.KEY_REUSED.value, REUSED)
-        return encode(identity, "repeat", receipt.log_index, receipt.result)
+            return Verdict.KEY_REUSED, REUSED, 0
+        return Verdict.REPEATED, receipt.result, receipt.log_index
+
+    def _plan_many(
+        self, core: RaftCore, identity: str, parts: list[list[Any]], wall: int, is_late: Callable[[], bool]
+    ) -> _Plan:
+        """Evaluate parts in order, while there is room and time. The member sends the rest again."""
+        now = 0
+        if any(fields is not None for fields, _ in parts):
+            if self.sharing(core) is not Sharing.ALL:
+                raise LeaderNotReady("a member of the Raft group cannot apply a shared entry with idempotency keys")
+            now = self._key_time(core, wall)
+        limit = core.config.max_bytes
+        shared = SharedEntry(core.log.last_index + 1, limit, now, self._read)
+        for fields, value in parts:
+            try:
+                is_added = self._add_part(shared, None if fields is None else IdempotencyKey(*fields), value)
+            except _INVALID as error:
+                is_added = shared.answer(None, _cannot_evaluate(core, error))
+            if not (is_added and shared.has_room) or is_late():
+                break
+        entry = shared.encode(identity)
+        if len(entry) > limit:
+            shared = SharedEntry(0, limit, now, self._read)
+            shared.answer(Verdict.TOO_LARGE, too_large(len(entry), limit))
+            entry = shared.encode(identity)
+        taken = len(shared.outcomes)
+        return _Plan(entry, shared.writes, shared.receipts, taken if taken < len(parts) else 0)
+
+    def _add_part(self, shared: SharedEntry, key: IdempotencyKey | None, value: Any) -> bool:
+        if key is not None and (answer := self._answer_for_key("request", key, shared.now, shared.receipts)):
+            return shared.answer(*answer)
+        return shared.add(self._evaluate(value, shared.read), key)
+
+    def _evaluate(self, value: Any, read: Read) -> Evaluation:
+        if self._execute is None:
+            raise ValueError("it is not an EmbeddedNode")
+        return self._execute(value, read)
 
     def _plan_command(self, identity: str, key: IdempotencyKey, command: str, index: int, now: int) -> _Plan:
         entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
-        return _Plan(entry, {}, key.name, Receipt(key.fingerprint, now + key.ttl, index, ""))
+        return _Plan(entry, {}, {key.name: Receipt(key.fingerprint, now + key.ttl, index, "")})
 
     def _plan_token(self, identity: str, dequeued: list[Any] | None, now: int) -> _Plan:
         """Count on from the last token, but at least from the time in microseconds.
@@ -182,18 +233,20 @@ class Evaluator:
         return _plan_own(identity, token, {TOKEN_ROW: str(token), **queue})
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
-        if self.execute is None:
-            raise ValueError("it is not an EmbeddedNode")
-        evaluation = self.execute(value, self._read)
+        evaluation = self._evaluate(value, self._read)
         if key is None or not evaluation.is_success:
             return _Plan(encode(identity, "writes", *evaluation, None), evaluation.writes)
         receipt = Receipt(key.fingerprint, now + key.ttl, index, write_json(evaluation.result))
-        return _Plan(encode(identity, "writes", *evaluation, _stamp(key, now)), evaluation.writes, key.name, receipt)
+        return _Plan(encode(identity, "writes", *evaluation, _stamp(key, now)), evaluation.writes, {key.name: receipt})
 
 
 def _plan_own(identity: str, result: Any, writes: Mapping[str, str | None]) -> _Plan:
     """Return the plan for writes to the group's own rows."""
     return _Plan(encode(identity, "writes", True, result, writes, None), writes)
+
+
+def _cannot_evaluate(core: RaftCore, error: Exception) -> str:
+    return f"the Raft leader {core.id} cannot evaluate the request: {error}"
 
 
 def too_large(size: int, limit: int) -> str:

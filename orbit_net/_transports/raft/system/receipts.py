@@ -13,7 +13,7 @@ from orbit_net._transports.common.replication import Outcome, Verdict
 MAX_RESULTS: Final = 268_435_456
 """The limit on the characters of all results: a quarter of the default limit of a snapshot."""
 _EVICTIONS: Final = 100
-"""Receipts that one new receipt evicts at most, so that the first after a long pause stalls nothing."""
+"""Receipts that an entry with one of its own evicts at most, so that the first after a long pause stalls nothing."""
 
 
 class Receipt(NamedTuple):
@@ -79,16 +79,17 @@ class Receipts:
 
     def add(self, name: str, fingerprint: str, expires: float, index: int, result: str) -> None:
         """Add a receipt, or replace an expired one."""
-        self._discard(name)
+        if name in self.by_name:
+            self._discard(name)
         self.by_name[name] = fingerprint, expires, index, result
         self._size += len(result)
         has_default_time = expires % 1 != 0
         heapq.heappush(self._defaults if has_default_time else self._others, (expires, name))
 
-    def evict(self, now: int, limit: float) -> None:
-        """Discard the receipts that have expired first, and at a limit the oldest ones with the default time."""
+    def evict(self, now: int, limit: float, *, room: int = 1) -> None:
+        """Discard the receipts that have expired first, and old ones with the default time to make ``room``."""
         evicted = 0
-        while evicted < _EVICTIONS and (heap := self._due(now, limit)) is not None:
+        while evicted < _EVICTIONS + room - 1 and (heap := self._due(now, limit - room + 1)) is not None:
             expires, name = heapq.heappop(heap)
             fields = self.by_name.get(name)
             # The expiry of a replaced receipt is in no snapshot, so it must not count.

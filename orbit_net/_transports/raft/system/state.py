@@ -12,7 +12,7 @@ from orbit_net._transports.raft.system.receipts import Receipts, repetition
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
 MAX_RESULT: Final = 262_144
 """Characters of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
@@ -30,7 +30,7 @@ class SystemState:
 
     Args:
         max_keys: The limit on the receipts.
-        stamped: Called with the key time of each new receipt.
+        stamped: Called with the key time of each entry that has new receipts.
     """
 
     def __init__(self, max_keys: float = inf, stamped: Callable[[int], None] = lambda now: None) -> None:
@@ -74,6 +74,7 @@ class SystemState:
         result: Any,
         writes: dict[str, str | None],
         stamp: list[Any] | None,
+        receipts: list[Any] | None = None,
     ) -> Outcome:
         table = self.table
         for row, text in writes.items():
@@ -83,6 +84,8 @@ class SystemState:
                 table[row] = text
         if stamp is not None:
             self._add_receipt(index, stamp, write_json(result))
+        if receipts is not None:
+            self._add_receipts(index, *receipts)
         return Outcome(Verdict.SUCCEEDED if is_success else Verdict.FAILED, result, index)
 
     def _admit(self, stamp: list[Any], may_be_used: bool, command: str) -> Outcome | KeyedCommand:
@@ -103,8 +106,12 @@ class SystemState:
 
     def _add_receipt(self, index: int, stamp: list[Any], result: str) -> None:
         name, fingerprint, now, expires = stamp
-        self.receipts.evict(now, self.max_keys)
-        self.receipts.add(name, fingerprint, expires, index, result)
+        self._add_receipts(index, now, [(name, fingerprint, expires, result)])
+
+    def _add_receipts(self, index: int, now: int, receipts: Collection[tuple[str, str, float, str]]) -> None:
+        self.receipts.evict(now, self.max_keys, room=len(receipts))
+        for name, fingerprint, expires, result in receipts:
+            self.receipts.add(name, fingerprint, expires, index, result)
         self._stamped(now)
 
 

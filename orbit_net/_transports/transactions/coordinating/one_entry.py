@@ -46,7 +46,7 @@ class OneEntry:
         try:
             if not actors.is_usable:
                 await actors.wait_usable([draft[0] for draft in drafts], attempt.wait_limit(attempt.timeout))
-            outcome = await actors.group.submit(commit_request(drafts), attempt.key, attempt.timeout)
+            outcome = await actors.group.submit(commit_request(drafts), attempt.key, attempt.timeout, attempt.deadline)
         except BaseException as error:
             failure = failure_of(error) if isinstance(error, OrbitError) else error
             if events is not None:

@@ -92,6 +92,7 @@ class Proposal:
     Args:
         epoch: The coordinator's epoch before the first Prepare.
         key: The idempotency key, and ``value`` the JSON of the function's result for its receipt.
+        send_by: The time until which it waits for a leader.
         operations: The operations on replicated actors, which are no longer among the transaction's.
         error: What the caller gets in place of the abort.
     """
@@ -99,6 +100,7 @@ class Proposal:
     epoch: str | None
     key: IdempotencyKey | None
     value: str | None
+    send_by: float
     operations: list[TransactionOperation] = field(default_factory=list)
     error: Exception | None = None
     is_submitted: bool = False

@@ -19,7 +19,7 @@ from orbit_net._transports.transactions.core.messages import StateKind, Transact
 from orbit_net._transports.transactions.core.read import is_read
 from orbit_net._transports.transactions.core.records import Decided
 from orbit_net._transports.transactions.core.transaction import Phase, Proposal
-from orbit_net._transports.transactions.phase_stats import emit_commits, emit_phase
+from orbit_net._transports.transactions.phase_stats import emit_each, emit_phase
 from orbit_net._transports.transactions.replicated.requests import (
     Decision,
     commit_request,
@@ -93,7 +93,8 @@ class GroupDecisions:
         """Give a transaction its proposal. Wait for the group first, so that no actor is locked during its outage."""
         if not self.actors.is_usable:
             await self.actors.wait_usable(transaction.participants, attempt.wait_limit(transaction.timeout))
-        proposal = Proposal(self._group.table.get(epoch_row(str(self.node_id))), attempt.key, attempt.result)
+        epoch = self._group.table.get(epoch_row(str(self.node_id)))
+        proposal = Proposal(epoch, attempt.key, attempt.result, attempt.deadline)
         if transaction.phase is Phase.ACTIVE:
             transaction.set_aside(proposal, self.actors.types)
         return proposal
@@ -127,7 +128,7 @@ class GroupDecisions:
         states = {} if proposal.key is None else transaction.states
         request = commit_request(map(draft_of, proposal.operations), decision, proposal.value, states)
         try:
-            return await self._group.submit(request, proposal.key, transaction.timeout)
+            return await self._group.submit(request, proposal.key, transaction.timeout, proposal.send_by)
         except OutcomeUnknown as error:
             if decision is None:
                 return in_doubt(error)
@@ -149,7 +150,8 @@ class GroupDecisions:
             self._driver.do(core.drop_unknown(transaction, now).then(Effects(news=(news,))))
         elif isinstance(outcome, Outcome) and proposal.error is None:
             if observed.transactions is not None:
-                emit_commits(identity, self.node_id, transaction.replicated)
+                emit_each("vote", identity, self.node_id, transaction.replicated, "yes")
+                emit_each("commit", identity, self.node_id, transaction.replicated, "done")
             operations = (*transaction.operations.values(), *proposal.operations)
             transaction.states.update(states_in(outcome.result, map(draft_of, operations)))
             self._driver.do(core.commit_recorded(transaction, now))

@@ -142,6 +142,12 @@ class ForwardResponseProto(_pb.Message, name="orbit.consensus.ForwardResponsePro
     refusal: "str" = _pb.declare(5, "string")
     """Why the whole request was rejected; empty if it was not."""
 
+    taken: "int" = _pb.declare(6, "uint32")
+    """If the last appended command had many parts, and its entry has only the first ones: their number."""
+
+    sharing: "int" = _pb.declare(7, "uint32")
+    """The parts that may share an entry: none (0), those without an idempotency key (1), or all (2)."""
+
 
 @_pb.dataclass
 class LogEntryProto(_pb.Message, name="orbit.consensus.LogEntryProto", pool=default_message_pool):
@@ -394,19 +400,20 @@ _pb.register_files(
         b"data\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09memb"
         b"er_id\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06num"
         b"ber\x18\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR"
-        b"\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\x82\x02\x0a\x14ForwardResponseProto\x12\x18\x0a"
+        b"\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\xb2\x02\x0a\x14ForwardResponseProto\x12\x18\x0a"
         b"\x07session\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07"
         b"indexes\x18\x03 \x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponse"
-        b"Proto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x1a9\x0a\x0bErrorsEntry"
-        b"\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"F"
-        b"\x0a\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18"
-        b"\x02 \x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08"
-        b"memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09la"
-        b"stIndex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09knownFrom\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R"
-        b"\x06raised2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\""
-        b".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto"
-        b"\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto"
-        b"\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotCh"
-        b"unkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06proto3",
+        b"Proto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x12\x14\x0a\x05taken\x18"
+        b"\x06 \x01(\x0dR\x05taken\x12\x18\x0a\x07sharing\x18\x07 \x01(\x0dR\x07sharing\x1a9\x0a\x0bErrorsEntry\x12"
+        b"\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"F\x0a"
+        b"\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 "
+        b"\x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08membe"
+        b"rId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09lastInd"
+        b"ex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09knownFrom\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R\x06rai"
+        b"sed2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit."
+        b"consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.or"
+        b"bit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orb"
+        b"it.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto"
+        b"\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06proto3",
     },
 )

@@ -6,11 +6,13 @@ from orbit_net._transports.common.repetition import FunctionRun
 from orbit_net._transports.raft.applying.applier import Applier
 from orbit_net._transports.raft.core.log import RaftLog
 from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
+from orbit_net._transports.raft.forwarding.shared_call import SharedCall
 from orbit_net._transports.raft.snapshots import reader
 from orbit_net._transports.raft.system import evaluator
 from orbit_net._transports.raft.system.clock import KeyClock
 from orbit_net._transports.raft.system.evaluator import Evaluator
 from orbit_net._transports.raft.system.receipts import Receipts
+from orbit_net._transports.raft.system.shared_entry import SharedEntry
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
@@ -26,10 +28,10 @@ __all__ = ["BUGS"]
 _EARLY_REFUSAL = """node = self._node
     if node.is_leader() and key is None and request[0] == "commit":
         node.evaluator._trim_overlay(node.driver.core.term, node.driver.applied)
-        early = node.evaluator.execute(__import__("json").loads(data)[-1], node.evaluator._read)
+        early = node.evaluator._evaluate(__import__("json").loads(part[1:])[-1], node.evaluator._read)
         if not early.is_success:
             return Outcome(Verdict.FAILED, early.result, 0)
-    outcome: Outcome ="""
+    return await"""
 
 BUGS = {
     # --- the leader
@@ -37,11 +39,21 @@ BUGS = {
     "a request is evaluated before earlier terms are applied": Bug(
         Evaluator, "append", "if applied < core.tracker.start:", "if False:", seed=13
     ),
-    "a refusal is reported from uncommitted state": Bug(
-        SystemClient, "submit", "outcome: Outcome =", _EARLY_REFUSAL, seed=4
-    ),
+    "a refusal is reported from uncommitted state": Bug(SystemClient, "submit", "return await", _EARLY_REFUSAL, seed=4),
     "the overlay has no rows": Bug(Evaluator, "_read", "self._rows.get(row)", "None"),
     "a read is not validated": Bug(Executor, "_commit", "(True, False) if has_reads else (False,)", "(False,)"),
+    # --- shared entries
+    "a request does not see the earlier ones of its entry": Bug(
+        SharedEntry, "read", "if row in self.writes", "if False"
+    ),
+    "a key is used twice in one entry": Bug(Evaluator, "_answer_for_key", " or in_entry.get(key.name)", ""),
+    "a shared entry leaves no receipts": Bug(SystemState, "_write", "if receipts is not None:", "if False:"),
+    "the parts that the leader has taken are sent again": Bug(
+        SharedCall, "cut", "in self.parts[taken:] if", "in self.parts[max(0, taken - 1) :] if"
+    ),
+    "the callers of an entry get each other's outcomes": Bug(
+        SharedCall, "succeed", "outcomes_in(result), strict=True", "outcomes_in(result)[::-1], strict=True"
+    ),
     # --- keys
     "a snapshot lacks the receipts": Bug(reader, "section_of", "state.receipts.by_name.copy().items()", "()"),
     "the overlay has no receipts": Bug(

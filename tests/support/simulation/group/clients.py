@@ -95,6 +95,19 @@ class Clients:
             if kind in (self._transfer, self._function) and self._random.random() < 0.1:
                 self._start_rival(request, names)
 
+    def start_burst(self):
+        """Start transfers on one member at the same time, some of them twice under one key."""
+        member = self._random.choice(self._cluster.voters)
+        for _ in range(self._random.randrange(3, 7)):
+            name = f"r{next(self._numbers)}"
+            request = Request(name, self._random.choice([name, None]))
+            work = self._transfer(request, self._random.sample(self._cluster.replicated, 3))
+            self._history.requests.append(request)
+            for _ in range(1 if request.key is None else 2):
+                self.start_call(request, work, member)
+            if request.key is not None:
+                self._keyed.append((request, work))
+
     def _start_rival(self, first, names):
         """Use the key of a request for another one, at the same time or later."""
         request = first.rival = Request(f"r{next(self._numbers)}", first.key, rival=first)

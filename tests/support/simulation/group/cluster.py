@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from random import Random
 from unittest import mock
 
+from orbit_net._transports.raft.system.shared_entry import SharedEntry
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import OrbitError
@@ -31,6 +32,10 @@ _RECOVERY = 120.0
 """Seconds without faults for each step of the end. A participant in doubt queries at least every 30 s."""
 _RECORDED = 1.5
 """Seconds within which a node without faults has stored how far it has applied its log."""
+_BURSTS = 0.15
+"""The share of the steps that also start transfers which share an entry."""
+_ROOM = 0.7
+"""The probability that a shared entry takes a further request."""
 _THEMES = ((), ("clocks",), ("members",), ("editions",), ("clocks", "members", "editions"))
 """The seeds take these in turn, so that any five in a row have all."""
 
@@ -87,6 +92,7 @@ class Cluster:
         self.edition = 0
         """The latest edition of the program."""
         self.rollbacks = 0
+        self.shared_parts = 0
         self.wrong_clock = WrongClock(self.world)
         self.replacements = Replacements(self)
         self.voters = [each for each in self.members.values() if each.is_voter]
@@ -101,20 +107,34 @@ class Cluster:
         self._stack = ExitStack()
 
     def __enter__(self):
-        write, submit = SystemState._write, SystemClient.submit
+        write, submit, add = SystemState._write, SystemClient.submit, SharedEntry.add
 
-        def observed_write(state, index, is_success, result, writes, stamp):
+        def observed_add(entry, evaluation, key):
+            is_added = add(entry, evaluation, key)
+            if is_added and evaluation.writes:
+                entry.parts = [*getattr(entry, "parts", ()), evaluation.writes]
+                self.history.shared(entry.writes, entry.parts)
+            return is_added
+
+        def observed_write(state, index, is_success, result, writes, *receipts):
             try:
                 self.history.applied(index, writes)
             except InvariantViolation as error:
                 self.world.broke(error)
-            return write(state, index, is_success, result, writes, stamp)
+            return write(state, index, is_success, result, writes, *receipts)
 
-        def ambushed_submit(client, request, key, timeout):
+        def ambushed_submit(client, request, *arguments):
             if self.faults is not None and request[0] == "commit" and request[2] is not None:
                 self.faults.strand(self.world.current)
-            return submit(client, request, key, timeout)
+            return submit(client, request, *arguments)
 
+        def has_room(entry):
+            """End an entry early, as large states or a slow ``apply`` would."""
+            self.shared_parts += 1
+            return self.world.random.random() < _ROOM
+
+        self._stack.enter_context(mock.patch.object(SharedEntry, "has_room", property(has_room)))
+        self._stack.enter_context(mock.patch.object(SharedEntry, "add", observed_add))
         self._stack.enter_context(mock.patch.object(SystemState, "_write", observed_write))
         self._stack.enter_context(mock.patch.object(SystemClient, "submit", ambushed_submit))
         self._stack.enter_context(on_simulated_machines(self.world))
@@ -162,6 +182,8 @@ class Cluster:
             world.run(max(world.now, self.faults.quiet_until) + random.expovariate(1 / self.variant.pace))
             for _ in range(random.choice([1, 1, 2, 4])):
                 self.clients.start_request()
+            if random.random() < _BURSTS:
+                self.clients.start_burst()
         if random.random() < 0.5:
             self._lose_coordinator()
         self.faults.end()

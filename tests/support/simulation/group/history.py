@@ -83,11 +83,16 @@ class History:
         self.committed = {}
         """After :meth:`check`, the token of each request that has taken effect."""
         self._entries = {}
+        self._parts = {}
 
     def applied(self, index, writes):
         """Record the rows that a member has written for an entry."""
         if self._entries.setdefault(index, writes) != writes:
             raise InvariantViolation(f"the members have applied different entries {index}")
+
+    def shared(self, writes, parts):
+        """Record the rows that each request has written, in an entry with ``writes``."""
+        self._parts[json.dumps(writes)] = parts
 
     def check(self, final):
         """Check the history, given the last state of each account and of the journal."""
@@ -105,7 +110,8 @@ class History:
 
     def _replicated_orders(self, final):
         orders = {name: [] for name in final if _is_replicated(name)}
-        for _, writes in sorted(self._entries.items()):
+        entries = [writes for _, writes in sorted(self._entries.items())]
+        for writes in [part for each in entries for part in self._parts.get(json.dumps(each), [each])]:
             states = {row.split("/", 2)[2]: text for row, text in writes.items() if row.startswith(_ACCOUNT_ROWS)}
             for name in states:  # a removal always comes with a deposit, which has the token
                 orders[name].append(json.loads(next(filter(None, states.values())))[1][-1])

@@ -33,6 +33,7 @@ def count(cluster):
         "changes": cluster.replacements.changes,
         "editions": cluster.edition,
         "rollbacks": cluster.rollbacks,
+        "shared": cluster.shared_parts,
     }
 
 
