@@ -19,6 +19,8 @@ DEPTH: Final = 127
 """The maximum nesting of arrays and objects. Orbit-RS's serde_json has the same limit."""
 
 TOO_DEEP: Final = f"arrays and objects are nested more than {DEPTH} levels deep"
+_SHALLOW: Final = 2 * DEPTH
+"""The length up to which valid JSON cannot be too deep, since each level has two brackets."""
 _SPACE: Final = " \t\n\r"
 _CONVERTED_KEY: Final = re.compile(r'"[-0-9tfn](?:(?<=[-0-9])[0-9.e+-]*|rue|alse|ull)":')
 """Matches the JSON form of each key that is not a string. A value without such text needs no search.
@@ -51,7 +53,7 @@ def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
             value = decoder.decode(text)
     except RecursionError:
         raise TooDeepError(TOO_DEEP) from None
-    if len(text) > DEPTH:
+    if len(text) > _SHALLOW:
         _check_depth(text)
     return value
 
@@ -70,7 +72,7 @@ def write_json(value: Any, *, may_be_deep: bool = True) -> str:
         text = "".join(_encode(value, 0))
     except RecursionError:  # also for circular references
         raise TooDeepError(TOO_DEEP) from None
-    if may_be_deep and len(text) > DEPTH:
+    if may_be_deep and len(text) > _SHALLOW:
         _check_depth(text)
     return text
 
@@ -99,9 +101,14 @@ def write_unicode_json(value: Any, *, may_be_deep: bool = True) -> str:
         text = "".join(_encode_unicode(value, 0))
     except RecursionError:
         raise TooDeepError(TOO_DEEP) from None
-    if may_be_deep and len(text) > DEPTH:
+    if may_be_deep and len(text) > _SHALLOW:
         _check_depth(text)
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
+
+
+def write_sorted_json(value: Any) -> str:
+    """Return ``json.dumps(value, sort_keys=True)``, for a stored digest. A cycle raises :class:`RecursionError`."""
+    return "".join(_encode_sorted(value, 0))
 
 
 def unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -129,23 +136,25 @@ _DECODER: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_f
 _LENIENT: Final[Any] = json.JSONDecoder()
 
 
-def _encoder(*, ascii_only: bool) -> Callable[[Any, int], Iterable[str]]:
+def _encoder(**options: Any) -> Callable[[Any, int], Iterable[str]]:
     """Return a reusable C encoder. The standard library creates one per call, which dominates for short texts."""
-    usual = json.JSONEncoder(separators=(",", ":"), allow_nan=False, check_circular=False, ensure_ascii=ascii_only)
-    strings = json.encoder.encode_basestring_ascii if ascii_only else json.encoder.encode_basestring
+    usual = json.JSONEncoder(check_circular=False, **options)
+    strings = json.encoder.encode_basestring_ascii if usual.ensure_ascii else json.encoder.encode_basestring
+    separators = usual.key_separator, usual.item_separator
     try:
         make: Any = json.encoder.c_make_encoder  # type: ignore[attr-defined]
         made: Callable[[Any, int], Iterable[str]] = make(
-            None, usual.default, strings, None, ":", ",", False, False, False
+            None, usual.default, strings, None, *separators, usual.sort_keys, False, usual.allow_nan
         )
     except (AttributeError, TypeError):  # undocumented, and missing on PyPy
         return lambda value, _: usual.encode(value)
     return made
 
 
-_encode: Final = _encoder(ascii_only=True)
+_encode: Final = _encoder(separators=(",", ":"), allow_nan=False)
 """Called with a value and 0; returns the parts of its text."""
-_encode_unicode: Final = _encoder(ascii_only=False)
+_encode_unicode: Final = _encoder(separators=(",", ":"), allow_nan=False, ensure_ascii=False)
+_encode_sorted: Final = _encoder(sort_keys=True)
 
 
 def _check_depth(text: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from orbit_net.observe import (
@@ -20,7 +19,6 @@ from orbit_net.observe import (
     StoreChecked,
 )
 from orbit_net.telemetry.instruments import counter, gauge, histogram
-from orbit_net.telemetry.registry import COUNTING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -97,15 +95,7 @@ KINDS: Final = (
 
 def duration_counter(tallies: Tallies) -> Callable[[type[Event], Labels, float], None]:
     """Return the function that counts an invocation or a save like :func:`count_actor`, but without its event."""
-    cells = {InvocationEnded: tallies.histograms(_INVOCATION), SaveEnded: tallies.histograms(_SAVES)}
-
-    def count(kind: type[Event], labels: Labels, seconds: float) -> None:
-        cell = cells[kind][labels]
-        with COUNTING:
-            cell.counts[bisect_left(cell.bounds, seconds)] += 1
-            cell.total += seconds
-
-    return count
+    return tallies.counter({InvocationEnded: _INVOCATION, SaveEnded: _SAVES})
 
 
 def count_actor(event: Event, tallies: Tallies) -> None:

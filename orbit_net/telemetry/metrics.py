@@ -115,7 +115,11 @@ class Metrics:
                     *actor_metrics.KINDS,
                 ),
                 observe_or_count(self._transactions.count, self._count_without_event, TransactionPhase),
-                observe(partial(raft_metrics.count_raft, tallies=tallies), *raft_metrics.KINDS),
+                observe_or_count(
+                    partial(raft_metrics.count_raft, tallies=tallies),
+                    raft_metrics.proposal_counter(tallies),
+                    *raft_metrics.KINDS,
+                ),
             ]
             subjects.listeners.add(self._clear)
         return self

@@ -16,10 +16,12 @@ from orbit_net.observe import (
 from orbit_net.telemetry.instruments import counter, gauge, histogram
 
 if TYPE_CHECKING:
-    from orbit_net.observe import Event
-    from orbit_net.telemetry.registry import Tallies
+    from collections.abc import Callable
 
-__all__ = ["INSTRUMENTS", "KINDS", "clear_raft", "count_raft"]
+    from orbit_net.observe import Event
+    from orbit_net.telemetry.registry import Labels, Tallies
+
+__all__ = ["INSTRUMENTS", "KINDS", "clear_raft", "count_raft", "proposal_counter"]
 
 _NODE: Final = ("orbit.node",)
 
@@ -48,6 +50,11 @@ INSTRUMENTS: Final = (
     *(_TAKEN, _INSTALLED, _SIZE, _KEYS, _RETENTION),
 )
 KINDS: Final = (RaftRoleChanged, RaftCommitted, ApplyLag, ProposalEnded, SnapshotTaken, SnapshotInstalled, KeysRetained)
+
+
+def proposal_counter(tallies: Tallies) -> Callable[[type[Event], Labels, float], None]:
+    """Return the function that counts a proposal like :func:`count_raft`, but without its event."""
+    return tallies.counter({ProposalEnded: _PROPOSAL})
 
 
 def count_raft(event: Event, tallies: Tallies) -> None:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from orbit_net._base.fork import fork_safe_lock
 from orbit_net._base.observe.histogram import Histogram
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from orbit_net.telemetry.instruments import Instrument
 
@@ -112,6 +113,18 @@ class Tallies:
     def histograms(self, instrument: Instrument) -> Cells[Histogram]:
         """Return the cells of a histogram, for code that records too often to look them up. Hold ``COUNTING``."""
         return self._histograms[instrument]
+
+    def counter(self, instruments: Mapping[type[Any], Instrument]) -> Callable[[type[Any], Labels, float], None]:
+        """Return a function that records seconds in the histogram of a kind of event, without that event."""
+        cells = {kind: self._histograms[instrument] for kind, instrument in instruments.items()}
+
+        def count(kind: type[Any], labels: Labels, seconds: float) -> None:
+            cell = cells[kind][labels]
+            with COUNTING:
+                cell.counts[bisect_left(cell.bounds, seconds)] += 1
+                cell.total += seconds
+
+        return count
 
     def forget_gauges(self) -> None:
         """Drop all gauges, which would go stale once observation stops."""

@@ -69,14 +69,17 @@ class TransactionMetrics:
 
     def count_commit(self, votes: int, seconds: float) -> None:
         """Count the phases of a commit in one step, as :meth:`count` would from its events."""
-        begin, prepare, *later = self._commit_cells
-        place = bisect_left(begin.bounds, seconds)
+        begin, prepare, vote, commit, decide, end = self._commit_cells
+        place = bisect_left(end.bounds, seconds)
         with COUNTING:
             begin.counts[0] += 1
             prepare.counts[0] += 1
-            for cell, times in zip(later, (votes, votes, 1, 1), strict=True):
-                cell.counts[place] += times
-                cell.total += times * seconds
+            for cell in (vote, commit):
+                cell.counts[place] += votes
+                cell.total += votes * seconds
+            for cell in (decide, end):
+                cell.counts[place] += 1
+                cell.total += seconds
 
     @cached_property
     def _commit_cells(self) -> list[Histogram]:

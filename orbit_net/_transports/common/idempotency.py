@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from hashlib import blake2b
 from math import ceil
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit_net._base.strict_json import write_sorted_json
 from orbit_net._base.validation import duration
 from orbit_net.errors import ConfigurationError
 
@@ -28,7 +28,6 @@ _MAX_TTL: Final = 1e11
 
 NEEDS_KEY: Final = "idempotency_ttl has no effect without an idempotency_key"
 REUSED: Final = "the idempotency key was already used for another request"
-SORTED_JSON: Final = json.JSONEncoder(sort_keys=True)
 
 
 class IdempotencyKey(NamedTuple):
@@ -52,7 +51,7 @@ def key_for(kind: str, key: object, request: object, ttl: Timeout) -> Idempotenc
     Each ``kind`` of call has its own keys, so one order's ID can serve a transaction and a counter.
     """
     milliseconds = DEFAULT_TTL if ttl is None else ceil(min(duration("idempotency_ttl", ttl), _MAX_TTL) * 1_000)
-    return IdempotencyKey(f"{kind}/{check_key(key)}", digest(SORTED_JSON.encode(request)), milliseconds)
+    return IdempotencyKey(f"{kind}/{check_key(key)}", digest(write_sorted_json(request)), milliseconds)
 
 
 def digest(text: str) -> str:

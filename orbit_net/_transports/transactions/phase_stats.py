@@ -84,8 +84,8 @@ class ShortTransaction:
             emit_each("commit", self._identity, self._node, actors, "done")
             emit_phase("coordinator", "end", self._identity, self._node, actors, "committed")
         elif self._audience is not None:
-            names = {name_of(draft[0]) for draft in self._drafts}
-            self._audience.count(ShortCommit, ("yes",) * len(names), max(0.0, time.time() - self._began))
+            votes = ("yes",) * len({name_of(draft[0]) for draft in self._drafts})
+            self._audience.count(ShortCommit, votes, max(0.0, time.time() - self._began))
 
     def fail(self, refusing: AddressableReference | None = None, *, is_aborted: bool) -> None:
         """Emit the phases of an abort, or of an unknown outcome."""

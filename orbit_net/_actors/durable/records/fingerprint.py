@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._actors.durable.encoding.conversion import Mismatch, Visitor, visiting
 from orbit_net._actors.durable.encoding.tags import inlined
-from orbit_net._transports.common.idempotency import SORTED_JSON, digest
+from orbit_net._base.strict_json import write_sorted_json
+from orbit_net._transports.common.idempotency import digest
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -126,7 +127,7 @@ class Fingerprint:
             given = {name: one for name, one in given.items() if name not in defaults or one != defaults[name]}
         call = [self._definition.name, given, placed[len(names) :]]
         try:
-            return SORTED_JSON.encode(call)
+            return write_sorted_json(call)
         except TypeError:  # keys of several types, in a default value without an annotation
             return json.dumps(call)
 

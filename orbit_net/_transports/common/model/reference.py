@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, cast
 
 from orbit_net._base.known_hash import Hashed
 from orbit_net._base.public import set_module
@@ -38,6 +38,8 @@ class AddressableReference(Hashed):
     @classmethod
     def of(cls, addressable_type: str, key: str) -> Self:
         """Return the reference of the actor with this type and :class:`StringKey`, as in ``of("Account", "ann")``."""
+        if cls is AddressableReference and type(key) is type(addressable_type) is str and addressable_type:
+            return cast("Self", new_reference(addressable_type, new_string_key(key)))  # hot path: it needs no check
         instance("key", key, str, optional=False)
         return cls(addressable_type, StringKey(key))
 

@@ -266,8 +266,11 @@ class Applier:
         if self._keyed is not None:
             result = self._replay.add_receipt(entry.index, self._keyed, result)
             self._keyed = None
-        if entry.index in self._waiters.entries or self._waiters.forwarded is not None:
-            self._waiters.done(entry, result)
+        waiters = self._waiters
+        if entry.index in waiters.entries:
+            waiters.done(entry, result)
+        elif waiters.forwarded is not None:
+            waiters.forwarded.applied(entry, result, None)
         return True
 
     def _before_replay(self, entry: Entry) -> bool | None:

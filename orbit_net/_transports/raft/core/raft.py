@@ -156,10 +156,10 @@ class ElectionTimer:
         if 0 < stamp <= self._clock + 1:
             self._slowest = max(self._clock + 1.0 - stamp, _DECAY * self._slowest)
 
-    def tick(self, *, leads: bool) -> None:
-        """Advance by one tick. ``leads`` is whether this node is the leader."""
-        self._clock += 1
-        self.elapsed += 1
+    def tick(self, *, leads: bool, count: int = 1) -> None:
+        """Advance by ``count`` ticks. ``leads`` is whether this node is the leader."""
+        self._clock += count
+        self.elapsed += count
         if leads:
             self._led = self._clock
 
@@ -915,6 +915,11 @@ class RaftCore:
             # A pause during a sleep goes unnoticed, so one sleep may use up only half of the time until an election.
             ticks = min(_REST_HEARTBEATS * heartbeat, self.timer.until_expired // 2)
         return max(1, ticks)
+
+    def pass_ticks(self, count: int) -> None:
+        """Count ticks that come before :meth:`ticks_until_due`."""
+        self.timer.tick(leads=self.role is Role.LEADER, count=count)
+        self._since_heartbeat += count
 
     def miss_ticks(self, count: int) -> None:
         """Count ticks in which the node could not run. They bring the next heartbeat nearer, but no timeout."""

@@ -87,8 +87,9 @@ class Forwarder:
         return self._wait(call, timeout, is_read=False)
 
     def _queue(self, command: bytes) -> PendingRequest:
-        self._driver.check_running()
-        call = PendingRequest() if observed.raft is None else ReportedWaiter(self._driver.core.id)
+        driver = self._driver
+        driver.check_running()
+        call = PendingRequest() if observed.raft is None else ReportedWaiter(driver.core.id, driver.timers.now)
         self._core.propose(call, command)
         return call
 

@@ -403,8 +403,7 @@ class Driver:
                 # Another leader may have been elected during a pause, so the lease ages by the clock, not by ticks.
                 self.core.now = self._clock() / self._config.tick
             if elapsed:
-                for _ in range(elapsed.passed):
-                    self.core.tick(self.core.now)
+                self.core.pass_ticks(elapsed.passed)
                 self.core.miss_ticks(elapsed.missed)
             self._writer.finish()
             # Messages before the tick: a heartbeat that has already arrived must prevent the election.

@@ -23,7 +23,7 @@ from orbit_net._transports.raft.applying.waiters import PendingRequest
 from orbit_net.errors import OutcomeUnknown
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit_net._transports.raft.core.messages import Context, Entry, Ready
     from orbit_net._transports.raft.system.state import SystemState
@@ -37,31 +37,34 @@ def emit_keys(node: str, system: SystemState, now: int) -> None:
 
 
 class ReportedWaiter(PendingRequest):
-    """A proposal's waiter that emits ``ProposalStarted`` and ``ProposalEnded``."""
+    """A proposal's waiter that emits ``ProposalStarted`` and ``ProposalEnded``. ``now`` is the event loop's clock."""
 
-    __slots__ = ("_node", "_number", "began")
+    __slots__ = ("_node", "_now", "_number", "began")
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, now: Callable[[], float]) -> None:
         super().__init__()
         self._node = node
+        self._now = now
         self._number = next(proposal_numbers)
-        self.began = anyio.current_time()
-        fields: list[tuple[str, str]] = []
+        self.began = now()
         if observed.raft is not None and observed.raft[ProposalStarted]:
+            fields: list[tuple[str, str]] = []
             observed.raft.tell(ProposalStarted(self._number, node, fields))
-        self.context = context_of(fields)
+            self.context = context_of(fields)
 
     async def settle(self) -> None:
         """Wait, and emit the outcome. It is unknown if the proposal timed out or was cancelled."""
         try:
-            await super().settle()
+            await self._event.wait()
         finally:
             outcome = OutcomeUnknown.__name__
             if self.done:
                 outcome = "applied" if self._error is None else type(self._error).__name__
-            if observed.raft is not None:
-                seconds = anyio.current_time() - self.began
-                observed.raft.tell(ProposalEnded(self._number, self._node, seconds, outcome))
+            audience, seconds = observed.raft, self._now() - self.began
+            if audience is not None and audience.only_counts:
+                audience.count(ProposalEnded, (self._node, outcome), seconds)
+            elif audience is not None:
+                audience.tell(ProposalEnded(self._number, self._node, seconds, outcome))
 
 
 class NodeReport:
@@ -76,7 +79,7 @@ class NodeReport:
 
     def proposal(self) -> ReportedWaiter:
         """Emit ``ProposalStarted`` and return a waiter that emits the outcome."""
-        return ReportedWaiter(self._node)
+        return ReportedWaiter(self._node, anyio.current_time)
 
     def appended(self, waiter: ReportedWaiter) -> None:
         """Emit the "append" phase of a proposal on the leader."""

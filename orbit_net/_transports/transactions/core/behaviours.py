@@ -6,7 +6,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from orbit_net._transports.transactions.core.operations import initial_text, text_after
-from orbit_net._transports.transactions.core.read import StaleRead, check_unchanged, initial_state_in, is_read
+from orbit_net._transports.transactions.core.read import READ, StaleRead, check_unchanged, initial_state_in
 from orbit_net._transports.transactions.core.refusals import OwnRefusal
 from orbit_net.errors import InvocationFailed, TransactionRefused
 
@@ -56,7 +56,7 @@ class Behaviours:
             raise TransactionRefused(f"the transaction has no operation for {actor}")
         behaviour = self._behaviour(actor)
         try:
-            changes = [operation for operation in operations if not is_read(operation)]
+            changes = [operation for operation in operations if operation.operation_type != READ]
             has_reads = len(changes) < len(operations)
             text = stored
             if text is None and has_reads:

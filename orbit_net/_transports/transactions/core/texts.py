@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, overload
 
 from orbit_net._base.log.escape import quoted, shortened
+from orbit_net._transports.transactions.transaction_id import name_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ def check_name(field: str, text: str) -> None:
 
 def check_actor(field: str, actor: AddressableReference) -> None:
     """Raise :class:`ConfigurationError` unless a message can carry an actor's type and key."""
-    actor_type, key = actor.addressable_type, str(actor.key)
+    actor_type, key = name_of(actor)
     if not (key.isascii() and actor_type.isascii() and len(key) + len(actor_type) <= _MAX_NAME):
         check_name(f"the type of {field}", actor_type)
         check_name(f"the key of {field}", key)

@@ -8,7 +8,7 @@ transactions, which are retried.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._transports.common.replication import Evaluation
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
     from orbit_net._transports.transactions.core.behaviours import Behaviours
     from orbit_net._transports.transactions.core.messages import TransactionOperation
 
+_ByActor: TypeAlias = "dict[tuple[str, str], list[TransactionOperation]]"
+
+_NOT_REPLICATED: Final = "the Raft leader %s does not replicate %r: give all voters its participant"
 _FENCED: Final = Failure("the Raft group has aborted it, because a participant could not reach its coordinator", True)
 
 
@@ -61,65 +64,41 @@ class Executor:
         if decision is not None and read(epoch_row(decision.coordinator)) != decision.epoch:
             return Evaluation(False, _FENCED)
         found: list[Any] = []
-        by_actor, has_reads = _by_actor(operations)
+        reads, changes = _by_actor(operations)
         # Stale reads come first: a refusal of operations that rest on one must not be final.
-        for is_check in (True, False) if has_reads else (False,):
-            for name, own in by_actor.items():
-                try:
-                    if is_check:
-                        self._check_reads(read, name, own, found)
-                    else:
-                        self._apply(read, name, own, writes)
-                except TransactionRefused as error:
-                    refusal = sendable(str(error)) or "refused" if isinstance(error, OwnRefusal) else None
-                    reason = sendable(f"{own[0].target_actor} voted NO: {error}")
-                    return Evaluation(False, Failure(reason, error.retryable, refusal, name))
+        for name, own in (*reads.items(), *changes.items()):
+            actor, row = own[0].target_actor, state_row(*name)
+            try:
+                if name[0] not in self._behaviours.by_type:
+                    raise TransactionRefused(_NOT_REPLICATED % (self._name, name[0]), retryable=True)
+                stored = read(row)
+                if stored is None and reads.get(name, own) is not own:
+                    stored = initial_state_in(reads[name])
+                text, after = self._behaviours.attempt(actor, stored, own)
+            except TransactionRefused as error:
+                refusal = sendable(str(error)) or "refused" if isinstance(error, OwnRefusal) else None
+                return Evaluation(
+                    False, Failure(sendable(f"{actor} voted NO: {error}"), error.retryable, refusal, name)
+                )
+            if after is not None:
+                writes[row] = None if after == REMOVED else after
+            elif asks_for_state(own):
+                found.append((*name, text))
         if decision is not None:
             writes[COMMIT + decision.uuid] = f"{decision.record}\n{write_json(found)}" if found else decision.record
         states = states + found
         return Evaluation(True, (value, states) if states or value is not None else None, writes)
 
-    def _stored(self, read: Read, name: tuple[str, str]) -> tuple[str, str | None]:
-        """Return the row of an actor, and its text."""
-        actor_type = name[0]
-        if actor_type not in self._behaviours.by_type:
-            reason = f"the Raft leader {self._name} does not replicate {actor_type!r}: give all voters its participant"
-            raise TransactionRefused(reason, retryable=True)
-        row = state_row(*name)
-        return row, read(row)
 
-    def _check_reads(
-        self, read: Read, name: tuple[str, str], operations: list[TransactionOperation], states: list[Any]
-    ) -> None:
-        reads = [operation for operation in operations if operation.operation_type == READ]
-        if reads:
-            actor, (_, stored) = reads[0].target_actor, self._stored(read, name)
-            text, _ = self._behaviours.attempt(actor, stored, reads)
-            if asks_for_state(reads):
-                states.append((*name, text))
-
-    def _apply(
-        self, read: Read, name: tuple[str, str], operations: list[TransactionOperation], writes: dict[str, str | None]
-    ) -> None:
-        changes = [operation for operation in operations if operation.operation_type != READ]
-        if changes:
-            row, stored = self._stored(read, name)
-            if stored is None and len(changes) < len(operations):
-                stored = initial_state_in(operations)
-            _, after = self._behaviours.attempt(changes[0].target_actor, stored, changes)
-            writes[row] = None if after == REMOVED else after
-
-
-def _by_actor(operations: list[list[Any]]) -> tuple[dict[tuple[str, str], list[TransactionOperation]], bool]:
-    """Return the operations of each actor, and whether any is a read."""
-    by_actor: dict[tuple[str, str], list[TransactionOperation]] = {}
-    has_reads = False
+def _by_actor(operations: list[list[Any]]) -> tuple[_ByActor, _ByActor]:
+    """Return the reads of each actor, and its other operations."""
+    reads: _ByActor = {}
+    changes: _ByActor = {}
     for actor_type, key, identity, kind, data, undo in operations:
         actor = reference_of(actor_type, key)
         operation = new_operation(identity, actor, kind, read_own_json(data), undo and read_own_json(undo), data, undo)
-        by_actor.setdefault((actor_type, key), []).append(operation)
-        has_reads = has_reads or kind == READ
-    return by_actor, has_reads
+        (reads if kind == READ else changes).setdefault((actor_type, key), []).append(operation)
+    return reads, changes
 
 
 def _resolve(read: Read, uuid: str, coordinator: str) -> Evaluation:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._base.strict_json import read_own_json, write_exact_keys
-from orbit_net._transports.common.idempotency import SORTED_JSON, digest
+from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_sorted_json
+from orbit_net._transports.common.idempotency import digest
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.replicated.requests import (
     LOOK_UP,
@@ -59,7 +59,7 @@ def digest_of(request: object) -> str:
             'whom, such as request=["refund", user_id, order_id]. The key then answers only a call with that value'
         )
     try:
-        return digest(SORTED_JSON.encode(request))
+        return digest(write_sorted_json(request))
     except (TypeError, ValueError, RecursionError) as error:  # it names a type, and has no data
         raise ConfigurationError(f"request= must be a JSON value: {error}") from None
 

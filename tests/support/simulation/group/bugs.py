@@ -41,7 +41,7 @@ BUGS = {
     ),
     "a refusal is reported from uncommitted state": Bug(SystemClient, "submit", "return await", _EARLY_REFUSAL, seed=4),
     "the overlay has no rows": Bug(Evaluator, "_read", "self._rows.get(row)", "None"),
-    "a read is not validated": Bug(Executor, "_commit", "(True, False) if has_reads else (False,)", "(False,)"),
+    "a read is not validated": Bug(Executor, "_commit", "*reads.items(), ", "*(), "),
     # --- shared entries
     "a request does not see the earlier ones of its entry": Bug(
         SharedEntry, "read", "if row in self.writes", "if False"
@@ -63,7 +63,7 @@ BUGS = {
     "a refusal is reported although the key has committed meanwhile": Bug(
         keys, "look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=10
     ),
-    "a function's key answers any request": Bug(keys, "digest_of", "SORTED_JSON.encode(request)", "''", seed=3),
+    "a function's key answers any request": Bug(keys, "digest_of", "write_sorted_json(request)", "''", seed=3),
     "a function proposes without a key": Bug(FunctionRun, "__enter__", "self.is_over = False", "self.is_over = True"),
     # --- the time of keys
     "a key holds for ten minutes": Bug(evaluator, "_stamp", "now + key.ttl", "now + min(key.ttl, 600_000)"),
@@ -102,7 +102,7 @@ BUGS = {
         read, "_is_of_unwritten", "return ", "return False and ", seed=3
     ),
     "a first write starts from the leader's initial state": Bug(
-        Executor, "_apply", "initial_state_in(operations)", "None", seed=4
+        Executor, "_commit", "initial_state_in(reads[name])", "None", seed=4
     ),
     "two first writes do not conflict": Bug(behaviours, "check_unchanged", "if is_unwritten and", "if"),
     # --- replicas
