@@ -115,8 +115,9 @@ async def test_rolling_upgrade_and_rollback_under_keyed_load_apply_each_request_
     steps = [  # the node, how it ends while it is the leader, its next release, and the leaders after that
         ("a", signal.SIGTERM, None, "ab"),
         ("b", signal.SIGKILL, None, "cb"),
-        ("c", signal.SIGTERM, None, "c"),
         ("a", signal.SIGKILL, release, "ab"),
+        ("c", signal.SIGTERM, None, "ac"),
+        ("a", signal.SIGTERM, None, "ac"),
     ]
     async with group(tmp_path, peers_named(*"abc")) as nodes:
         await nodes.start(*"abc", release=release, **program)

@@ -18,8 +18,8 @@ keyed                  ``repeat``: the index and the result of the first entry; 
 A stamp has a key's name and fingerprint, the key time and the key's expiry, both in milliseconds. Before an entry with
 a stamp, the leader may append ``writes`` of its own, for the row of :mod:`.clock`.
 
-A *part* is a key and a value. The receipts of a shared entry are a sixth field, of format 2, at which 0.13.0 stops: the
-key time, and the name, the fingerprint, the expiry and the result of each key.
+A *part* is a key and a value. The receipts of a shared entry are a sixth field, at which 0.13.0 stops: a format
+mark, the key time, and the name, the fingerprint, the expiry and the result of each key.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ _ID_BYTES: Final = 12
 _ID_END: Final = len(_HEAD) + 2 * _ID_BYTES
 ENVELOPE: Final = _ID_END + 64
 """The most bytes that a request adds to its parts, or a shared entry to its outcomes, writes and receipts."""
+RECEIPTS: Final = "receipts 2"
 _UNKEYED: Final = ord("+")
 _KEYED: Final = ord("*")
 """The first bytes of a part. It never leaves its member in this form."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import write_json
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.entries import ENVELOPE, encode
+from orbit_net._transports.raft.system.entries import ENVELOPE, RECEIPTS, encode
 from orbit_net._transports.raft.system.receipts import Receipt, repetition
 from orbit_net.errors import ProposalDropped
 
@@ -92,7 +92,7 @@ class SharedEntry:
         if not self.receipts:
             return encode(identity, *fields)
         receipts = [(name, each.fingerprint, each.expires, each.result) for name, each in self.receipts.items()]
-        return encode(identity, *fields, (self.now, receipts))
+        return encode(identity, *fields, (RECEIPTS, self.now, receipts))
 
 
 def outcomes_in(shared: Outcome) -> list[Outcome | ProposalDropped]:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_json
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.entries import decode
+from orbit_net._transports.raft.system.entries import RECEIPTS, decode
 from orbit_net._transports.raft.system.receipts import Receipts, repetition
 from orbit_net.errors import StateMachineFailed
 
@@ -85,7 +85,10 @@ class SystemState:
         if stamp is not None:
             self._add_receipt(index, stamp, write_json(result))
         if receipts is not None:
-            self._add_receipts(index, *receipts)
+            mark, now, added = receipts
+            if mark != RECEIPTS:
+                raise ValueError("its receipts have an unknown format")
+            self._add_receipts(index, now, added)
         return Outcome(Verdict.SUCCEEDED if is_success else Verdict.FAILED, result, index)
 
     def _admit(self, stamp: list[Any], may_be_used: bool, command: str) -> Outcome | KeyedCommand:
