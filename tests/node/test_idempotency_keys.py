@@ -205,9 +205,9 @@ async def test_key_of_a_function_answers_only_its_own_request(tmp_path):
 async def test_call_is_not_resent_once_its_key_may_have_expired(tmp_path, monkeypatch, is_function):
     submit = SystemClient.submit
 
-    async def slow_and_lost(client, request, key, timeout):
+    async def slow_and_lost(client, request, key, *arguments):
         monkeypatch.setattr(SystemClient, "submit", submit)
-        await submit(client, request, key, timeout)
+        await submit(client, request, key, *arguments)
         await until(lambda: client.receipt(key) is None)
         raise OutcomeUnknown("lost")
 

@@ -33,11 +33,11 @@ def intercept(monkeypatch, replacement):
     """Pass the next request to commit to ``replacement(submit)``."""
     submit = SystemClient.submit
 
-    async def once(client, request, key, timeout):
+    async def once(client, request, *arguments):
         if request[0] != "commit":
-            return await submit(client, request, key, timeout)
+            return await submit(client, request, *arguments)
         monkeypatch.setattr(SystemClient, "submit", submit)
-        return await replacement(lambda: submit(client, request, key, timeout))
+        return await replacement(lambda: submit(client, request, *arguments))
 
     monkeypatch.setattr(SystemClient, "submit", once)
 

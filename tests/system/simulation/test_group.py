@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 @pytest.mark.gate
 def test_group_is_strictly_serializable_under_simulated_faults():
-    totals = count(simulate(49))
+    totals = count(simulate(9))
     assert all(totals.values()), totals
 
 

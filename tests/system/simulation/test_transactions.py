@@ -136,7 +136,7 @@ def test_caller_learns_the_outcome_after_a_pause_at_any_step():
 def test_pause_at_each_step_finds_a_caller_that_does_not_wait_for_the_decision(monkeypatch):
     """Random faults find this bug in only one of several hundred seeds: the pause must begin during one sync."""
     timeout = 'self._abort_if_undecided(transaction_id, "the transaction timed out")'
-    mutate(monkeypatch, CoordinatorEngine, "_commit", timeout, "return waiter")
+    mutate(monkeypatch, CoordinatorEngine, "_prepare", timeout, "return waiter")
     with pytest.raises(InvariantViolation, match="does not know how"):
         pause_at_each_step()
 

@@ -1566,3 +1566,36 @@ def test_new_leader_sends_no_snapshot_to_a_restarted_node_that_has_the_entries()
     net.heal()
     net.tick(10)
     assert (net["a"].log.last_index, net.snapshots()) == (leader.log.last_index, [])
+
+
+def test_idle_leader_sends_fewer_heartbeats_until_a_member_is_silent():
+    net = Net(config=replace(CONFIG, heartbeat_ticks=1, idle_heartbeat_ticks=4))
+    net.elect()
+    net.tick(8)
+    core = net["a"]
+
+    def rounds_in(ticks):
+        before = core._rounds.number
+        net.tick(ticks)
+        return core._rounds.number - before
+
+    assert rounds_in(8) == 2
+    net.isolate("c")
+    net.tick(4)
+    assert rounds_in(4) == 4
+
+
+def test_commit_index_is_sent_only_to_the_follower_that_waits():
+    net = Net()
+    net.elect()
+    core = net["a"]
+    for name in "bc":
+        core.progress[name].sent_commit = core._replicator._due = 0
+    core.tell_commit("no member")
+    core.tell_commit("b")
+    assert [(each.target, each.leader_commit) for each in core.ready().messages] == [("b", core.log.commit)]
+
+
+def test_empty_follower_gets_the_last_snapshot_in_place_of_the_first_entry():
+    snapshot = Snapshot(index=3, term=1)
+    assert RaftLog(snapshot).first_snapshot() is snapshot

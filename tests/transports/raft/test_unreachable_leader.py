@@ -46,7 +46,7 @@ async def test_leadership_moves_once_a_majority_cannot_connect(monkeypatch):
         block(second, leader)
         await second.kv.put("x", 1)
         assert await first.kv.get("x") == 1
-        assert not leader.consensus.is_leader()
+        await until(lambda: not leader.consensus.is_leader())  # it learns that only from a response
 
 
 async def test_node_hands_over_only_once_if_no_node_can_forward(monkeypatch):

@@ -41,7 +41,8 @@ class ForwardIntake:
         self._term = 0  # the last term in which this process has served a request as the leader
         self._responses: BoundedDict[tuple[str, int], ForwardResponse] = BoundedDict(_MAX_SESSIONS)
         self._reads: dict[str, tuple[ForwardRequest, PendingRequest, Reply]] = {}
-        self._uncommitted: deque[tuple[int, str]] = deque()  # the last index of each batch from another node
+        self._uncommitted: deque[tuple[int, str | None]] = deque()
+        """The last index of each batch from another node, and the node that waits for it, or None for all."""
 
     def receive(self, request: ForwardRequest, reply: Reply) -> None:
         """Serve a request in the next turn. An overloaded node drops it, and the sender retransmits it."""
@@ -80,7 +81,9 @@ class ForwardIntake:
             if not response.refusal:
                 response.outcomes, response.taken = self._append_all(request, received_at)
             if request.sender != core.id and core.log.last_index > before:
-                self._uncommitted.append((core.log.last_index, request.sender))
+                # Any member may wait for a command of the state machine, as for the release of a lock.
+                is_system = all(command.startswith(MARK) for command, _ in request.commands)
+                self._uncommitted.append((core.log.last_index, request.sender if is_system else None))
         self._responses[key] = response
         reply(response)
 
@@ -130,8 +133,8 @@ class ForwardIntake:
             self._uncommitted.clear()
             return
         while self._uncommitted and self._uncommitted[0][0] <= driver.core.log.commit:
-            _, sender = self._uncommitted.popleft()
-            driver.announce_commit(sender)
+            _, waiting = self._uncommitted.popleft()
+            driver.announce_commit(waiting)
         for sender in [sender for sender, (_, waiter, _) in self._reads.items() if waiter.done]:
             _finish_read(*self._reads.pop(sender))
             driver.announce_commit(sender)

@@ -12,7 +12,10 @@ BUGS = {
     # --- rule 1
     "a commit is recorded without comparing the floor": Bug(Tables, "_write", "row.range != work.slot.range", "False"),
     "a commit is sent before it is recorded": Bug(
-        ReplicaCore, "_decide", "self.on_work()\n    return Effects()", "return self.recorded(transaction.id, now)"
+        ReplicaCore,
+        "_decide",
+        "self._start_recording(transaction, now)",
+        "self._start_recording(transaction, now).then(self.recorded(transaction.id, now))",
     ),
     # --- rule 2
     "the floor passes undecided transactions": Bug(ReplicaCore, "floor", "transaction.phase in _OPEN", "False"),

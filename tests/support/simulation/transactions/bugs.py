@@ -13,6 +13,7 @@ from orbit_net._transports.transactions.core.coordinator import CoordinatorCore
 from orbit_net._transports.transactions.core.history import History
 from orbit_net._transports.transactions.core.lock_table import LockTable
 from orbit_net._transports.transactions.core.participant import ParticipantCore
+from orbit_net._transports.transactions.core.read_set import ReadSet
 from orbit_net._transports.transactions.core.transaction import Transaction
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.participating.host import ParticipantHost
@@ -31,7 +32,7 @@ BUGS = {
     # --- the coordinator
     "the decision is told before it is durable": Bug(
         CoordinatorCore,
-        "_decide",
+        "_commit",
         "after=(self._tell(transaction, transaction.participants, now),",
         "now=(self._tell(transaction, transaction.participants, now),",
     ),
@@ -41,7 +42,7 @@ BUGS = {
         "(decisions if transaction.phase is Phase.COMMITTING else messages)",
         "messages",
     ),
-    "no decision is written": Bug(CoordinatorCore, "_decide", "records=(Decided(", "lazy=(Decided("),
+    "no decision is written": Bug(CoordinatorCore, "_commit", "records=(Decided(", "lazy=(Decided("),
     "one vote is enough": Bug(
         CoordinatorCore, "vote", "return Effects() if transaction.waiting else self._decide", "return self._decide"
     ),
@@ -57,7 +58,7 @@ BUGS = {
         CoordinatorCore, "status", "PRESUMED_ABORTED", "TransactionState(StateKind.COMMITTED)"
     ),
     "a new log says that what it does not know is aborted": Bug(
-        CoordinatorCore, "_is_lost", "transaction_id.log_id != 0", "False", seed=4
+        CoordinatorCore, "lacks_run", "transaction_id.log_id != 0", "False", seed=4
     ),
     "a restarted coordinator forgets its decisions": Bug(
         CoordinatorCore, "recover", "for record in stored.decisions", "for record in ()", seed=4
@@ -108,7 +109,7 @@ BUGS = {
     ),
     "a restarted participant forgets its states": Bug(ParticipantCore, "recover", "dict(stored.states)", "{}"),
     "a state that has changed since it was read is taken": Bug(
-        Behaviours, "attempt", "if len(changes) < len(operations):", "if False:", seed=3
+        Behaviours, "attempt", "if has_reads:", "if False:", seed=3
     ),
     "what was applied is forgotten": Bug(History, "apply", "applied[name] = next(self._order)", "pass"),
     "what is older than what is remembered is taken for new": Bug(
@@ -166,18 +167,12 @@ BUGS = {
     ),
     "a message is in flight for ever": Bug(CoreDriver, "_ask", "self._in_flight.difference_update(keys)", "pass"),
     "a coordinator speaks of what is not durable": Bug(
-        CoordinatorEngine, "get_transaction_state", "await self.driver.sync()", "pass", seed=4
+        CoordinatorEngine, "get_transaction_state", "await self._sync()", "pass", seed=4
     ),
     "a read is answered before it is durable": Bug(
         ParticipantHost, "read", "await self.driver.sync()", "pass", seed=30
     ),
-    "what was read is not compared": Bug(
-        CoordinatorEngine,
-        "read",
-        "reading(random_uuid(), actor, text)",
-        "reading(random_uuid(), actor)",
-        seed=3,
-    ),
+    "what was read is not compared": Bug(ReadSet, "add", "    add(operation)\n", "", seed=3),
     "an abort is a success for the owner": Bug(OutcomeWaiter, "result", "if not state.kind.commits:", "if False:"),
     # --- logs
     "records are not synced": Bug(Segment, "append", "self._file.sync()", "pass"),
