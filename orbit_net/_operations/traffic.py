@@ -118,7 +118,8 @@ def transaction_report(phases: Readings) -> TransactionReport:
     for (role, phase, outcome), histogram in phases:
         if (role, phase) == ("coordinator", "end"):
             ended[outcome] += sum(histogram_of(histogram).counts)
-    return TransactionReport(committed=ended["committed"], aborted=ended.total() - ended["committed"])
+    others = ended["committed"] + ended["repeated"] + ended["unknown"]
+    return TransactionReport(committed=ended["committed"], aborted=ended.total() - others)
 
 
 def histogram_of(reading: Any) -> Histogram:

@@ -61,7 +61,7 @@ class TransactionTraces:
             actors = [str(actor) for actor in event.participants]
             span.add_event(event.phase, {"outcome": event.outcome, "participants": actors})
             if event.phase == "end":
-                _end(self._open.pop(key), event.outcome, "committed")
+                _end(self._open.pop(key), event.outcome, "committed", "repeated")
 
     def _take_part(self, event: TransactionPhase, actor: Any) -> None:
         key: tuple[Any, ...] = event.transaction_id.id, event.node, actor
@@ -96,8 +96,8 @@ class TransactionTraces:
         return set_span_in_context(span, parent)
 
 
-def _end(span: Span, outcome: str, good: str) -> None:
-    if outcome == good:
+def _end(span: Span, outcome: str, *good: str) -> None:
+    if outcome in good:
         span.set_status(StatusCode.OK)
     else:
         span.set_status(StatusCode.ERROR, outcome)

@@ -81,3 +81,12 @@ async def test_metrics_alone_count_the_phases_that_the_events_have(tmp_path, hos
     assert counted == Counter((each.role, each.phase, each.outcome) for each in events)
     assert counted["coordinator", "end", "committed"] == counted["coordinator", "end", "aborted"] == 2
     assert state.kind is StateKind.UNKNOWN  # and never a presumed abort
+
+
+async def test_repeated_call_is_no_abort(tmp_path):
+    events = []
+    async with bank(tmp_path, "a", hosts={}) as nodes:
+        with observe(events.append, TransactionPhase):
+            for _ in range(2):
+                await nodes["a"].transact(transfer(1), idempotency_key="order-1")
+    assert [each.outcome for each in events if each.phase == "end"] == ["committed", "repeated"]

@@ -131,3 +131,17 @@ async def test_request_that_no_leader_has_got_ends_at_the_time_of_its_call(tmp_p
         with anyio.fail_after(20), pytest.raises(TransactionAborted) as raised:
             await nodes[name].transact(transfer(1), within=0.1)
         assert raised.value.retryable
+
+
+async def test_last_attempt_outlasts_a_hand_over(tmp_path):
+    async def keep_paying(name):
+        while True:
+            await nodes[name].transact(transfer(0), within=0.001)
+
+    async with bank(tmp_path) as nodes, anyio.create_task_group() as tasks:
+        for name in nodes.nodes:
+            await nodes[name].transact(transfer(0))
+            tasks.start_soon(keep_paying, name)
+        for _ in range(3):
+            await nodes.nodes[await nodes.leader()].raft.transfer_leadership()
+        tasks.cancel_scope.cancel()

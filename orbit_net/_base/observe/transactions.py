@@ -11,11 +11,12 @@ from orbit_net._base.public import set_module
 @set_module("orbit_net.observe")
 @event
 class TransactionPhase(Event):
-    """A two-phase commit reached a phase on one node. Emitted once per step, after the step is durable there.
+    """A transaction reached a phase on one node. Emitted once per step, after the step is durable there.
 
     With the ``role`` ``coordinator``, ``phase`` is ``begin``, ``prepare``, ``decide``, ``end``, or ``recover`` after a
     restart. With ``participant``, it is ``vote``, ``commit`` or ``abort`` for each actor, or ``recover`` if in doubt
     after a restart. ``outcome`` is ``yes`` or ``no`` for a vote, else the state, such as ``committed``.
+    A transaction can also end as ``unknown``, or as ``repeated`` if its idempotency key has answered it.
     ``participants`` are the actors concerned, and ``seconds`` is the transaction's age by its nodes' clocks.
 
     To propagate trace context, an observer appends ASCII key-value pairs such as ``("traceparent", "00-…")`` to the

@@ -629,7 +629,7 @@ class RaftNode:
         names = ", ".join(sorted(voters))
         needed = f"a majority of {names} has started"
         if not self.started().core.log.last_index:
-            needed = f"all of {names} have started, as a new group needs every voter"
+            needed = f"all of {names} have started, as a new group needs every voter, or add this node to their group"
         return (
             f"check that {needed}, and that each serves its RaftService "
             f"at the address that the others have for it. An election starts after {low:g} to {high:g} seconds "

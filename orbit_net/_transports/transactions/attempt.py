@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import anyio
 
+from orbit_net._base.aio.backend import current_backend
+
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
@@ -59,6 +61,11 @@ class Attempt:
     def may_be_empty(self) -> bool:
         """Whether it ends without a commit if it has no operations. A key needs its receipt even then."""
         return self.is_function and self.key is None
+
+    @property
+    def send_by(self) -> float:
+        """The time until which a request that is queued now waits for a leader. Even the last outlasts a hand-over."""
+        return max(self.deadline, current_backend().clock() + _MIN_WAIT)
 
     def wait_limit(self, timeout: float) -> float:
         """Return the seconds for which it may wait for a read, or for a Raft group before it has sent anything."""

@@ -87,6 +87,10 @@ class ShortTransaction:
             votes = ("yes",) * len({name_of(draft[0]) for draft in self._drafts})
             self._audience.count(ShortCommit, votes, max(0.0, time.time() - self._began))
 
+    def repeat(self) -> None:
+        """Emit the end of a call that its idempotency key has answered."""
+        emit_phase("coordinator", "end", self._identity or self._begin(), self._node, self._actors, "repeated")
+
     def fail(self, refusing: AddressableReference | None = None, *, is_aborted: bool) -> None:
         """Emit the phases of an abort, or of an unknown outcome."""
         identity = self._identity or self._begin()

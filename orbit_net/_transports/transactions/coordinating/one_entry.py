@@ -46,7 +46,7 @@ class OneEntry:
         try:
             if not actors.is_usable:
                 await actors.wait_usable([draft[0] for draft in drafts], attempt.wait_limit(attempt.timeout))
-            outcome = await actors.group.submit(commit_request(drafts), attempt.key, attempt.timeout, attempt.deadline)
+            outcome = await actors.group.submit(commit_request(drafts), attempt.key, attempt.timeout, attempt.send_by)
         except BaseException as error:
             failure = failure_of(error) if isinstance(error, OrbitError) else error
             if events is not None:
@@ -57,7 +57,9 @@ class OneEntry:
         finally:
             engine.submitted -= 1
         if outcome.verdict is not Verdict.SUCCEEDED:
-            if events is not None:
+            if events is not None and outcome.verdict is Verdict.REPEATED:
+                events.repeat()
+            elif events is not None:
                 events.fail(refusing_actor(outcome), is_aborted=True)
             raise_unless_committed(outcome)
         if events is not None:

@@ -94,7 +94,7 @@ class GroupDecisions:
         if not self.actors.is_usable:
             await self.actors.wait_usable(transaction.participants, attempt.wait_limit(transaction.timeout))
         epoch = self._group.table.get(epoch_row(str(self.node_id)))
-        proposal = Proposal(epoch, attempt.key, attempt.result, attempt.deadline)
+        proposal = Proposal(epoch, attempt.key, attempt.result, attempt.send_by)
         if transaction.phase is Phase.ACTIVE:
             transaction.set_aside(proposal, self.actors.types)
         return proposal

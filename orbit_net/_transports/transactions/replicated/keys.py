@@ -43,7 +43,7 @@ async def check_unused(actors: ReplicatedActors, attempt: Attempt) -> None:
 async def look_up(actors: ReplicatedActors, attempt: Attempt) -> None:
     """Raise if the key has got a receipt since the attempt has started, whose commit may have caused its failure."""
     try:
-        outcome = await actors.group.submit(LOOK_UP, attempt.key, attempt.timeout, attempt.deadline)
+        outcome = await actors.group.submit(LOOK_UP, attempt.key, attempt.timeout, attempt.send_by)
     except OrbitError as error:
         attempt.is_committing = True  # so it is repeated, like a commit whose outcome is unknown
         raise in_doubt(error) from error
